@@ -5,7 +5,9 @@ mod purge;
 
 use clap::{Args, Subcommand};
 use federation_client::Client;
-use federation_client::documents::quota::{counts, guaranteed_text, max_text, pool_uid, weight};
+use federation_client::documents::quota::{
+    counts, guaranteed_text, max_text, pool_uid, used_text, weight,
+};
 use specs::fault::FaultCode;
 use specs::id::{AccountId, GpuClass};
 use specs::job::files::size_text;
@@ -82,7 +84,7 @@ async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
             ("Limit", max_text(view).unwrap_or_else(|| "-".into())),
             ("Guaranteed", guaranteed_text(view).unwrap_or_else(|| "-".into())),
             ("Weight", weight(view).to_string()),
-            ("In use", counts(&view.used, view.used_cpu_milli)),
+            ("In use", used_text(view)),
             ("Recent use", counts(&view.lately, view.lately_cpu_milli)),
             ("Budget", view.budget.as_ref().map(budget::describe).unwrap_or_default()),
             ("Storage used", size_text(view.stored_bytes)),

@@ -189,6 +189,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RequestSnapshots(it) => files::parts::request_snapshots(state, fx, it),
         Command::SetStorageLimit(it) => files::folders::set_limit(state, it),
         Command::CountAllocations(it) => metering::allocations::count(state, fx, it),
+        Command::CountReservations(it) => metering::reservations::review(state, fx, it),
         Command::RecordEngine(it) => engine::record(state, fx, it),
         Command::CreateRequests(it) => engine::create(state, fx, it),
         Command::EnrolTemporaryNode(it) => engine::enrol(state, fx, it),

@@ -733,6 +733,8 @@ specs::message! {
         11 => evicts: bool,
         /// Further periods for which the same nodes are reserved, in order.
         12 => later: Vec<Period>,
+        /// Ignored below [`ClusterVersion::BILLING`].
+        1520 => is_maintenance: bool,
     }
 
     /// Ends the reservation of that name that was created at that revision.
@@ -931,6 +933,7 @@ specs::choice! {
         983 => ChangeExports(ChangeExports),
         984 => UpdateBucketTasks(UpdateBucketTasks),
         570 => CountAllocations(CountAllocations),
+        1520 => CountReservations(CountReservations),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
         600 => ReshapeJobs(ReshapeJobs),

@@ -71,7 +71,7 @@ pub use command::{
     RecoverFromRollback, RemoveAccount, RemoveSecret, RenameNode, RequestReboots, RequeueJob,
     RestartJob, SetCpuQuota, SetIsolation, SetRegistryLogin, SetSecret,
 };
-pub use command::{AllocationTime, CountAllocations};
+pub use command::{AllocationTime, CountAllocations, CountReservations};
 pub use command::{
     AnswerBatch, DeleteRecovered, EnterCredit, MarkBudget, RecordTariff, RecoverUsage,
     ReviewMeters, SetBudget, SetPrices, SetSpentBudgets, SettleBatch,

@@ -103,6 +103,7 @@ pub(crate) use peer::{BorrowedGrantKey, GrantSlot};
 pub use pushed_sets::PushedSet;
 pub use repair::Repair;
 pub use reservation::Reservation;
+pub(crate) use reservation::{ReservationKey, ReservationMeter, UnusedDay, UnusedGpus};
 pub(crate) use site::OldTerms;
 pub use site::{Controller, Sponsor, Token, TokenKind};
 
@@ -264,6 +265,8 @@ specs::message! {
         982 => ended_bucket_tasks: Table<BucketTaskId, BucketTask>,
         /// Absent below [`ClusterVersion::KEY_ROTATION`].
         1370 => authority: OrDefault<Arc<authority::SiteAuthority>>,
+        /// Empty below [`ClusterVersion::BILLING`].
+        1520 => reservation_meters: Table<ReservationKey, ReservationMeter>,
         /// What tenants pay. Empty below [`ClusterVersion::BILLING`], like the next two fields.
         1560 => prices: Index<PriceScope, MicroEuro>,
         /// The prices at the last restore.
@@ -279,6 +282,7 @@ specs::message! {
 specs::collections! {
     AgreedState: jobs, requests, nodes, leases, guests, grants, held, peers, tokens, controllers,
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
+    reservation_meters,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
     batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits, pushed_sets,
     endpoints, open_bucket_tasks, ended_bucket_tasks, former_names, prices, restored_prices, credits,
@@ -376,6 +380,7 @@ impl Default for State {
             health_limits: None,
             quarantined_at: Vec::new(),
             reservations: Table::default(),
+            reservation_meters: Table::default(),
             reboots: Table::default(),
             renames: Table::default(),
             blocked: Table::default(),

@@ -25,6 +25,8 @@ fn reservation_view() -> client::ReservationView {
         made_at: Timestamp(1_789_000_000_000),
         number: Revision(86),
         evicts: true,
+        is_maintenance: true,
+        charged_milli: 7_500,
         times_left: 51,
         last_end: Timestamp(1_820_000_000_000),
     }
@@ -40,6 +42,7 @@ pub(crate) fn all() -> Vec<Sample> {
             nodes: vec![node("n05")],
             start: Timestamp(1_790_000_000_000),
             end: Timestamp(1_790_000_600_000),
+            is_maintenance: true,
             beside_jobs: true,
             evicts: true,
             later: vec![client::Period {

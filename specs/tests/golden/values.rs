@@ -216,6 +216,7 @@ pub(crate) fn quota_view() -> client::QuotaView {
         account: account(),
         quota: Some(quota()),
         used: vec![class_count()],
+        reserved: vec![class_count()],
         lately: vec![class_count()],
         pool_uid: 70_001,
         used_cpu_milli: 12_000,

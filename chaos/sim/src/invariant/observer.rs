@@ -361,6 +361,7 @@ impl World {
             | Command::DeleteRecovered(_)
             | Command::SetBudget(_)
             | Command::CountAllocations(_)
+            | Command::CountReservations(_)
             | Command::SetSpentBudgets(_)
             | Command::MarkBudget(_)
             | Command::RecordEngine(_)

@@ -89,6 +89,7 @@ pub(crate) fn change(rng: &mut Rng, state: &State, at: Timestamp) -> Option<Comm
         by: "ops".to_owned(),
         at,
         evicts,
+        is_maintenance: false,
         later,
     }))
 }

@@ -59,6 +59,9 @@ pub(crate) struct CreateArgs {
     /// retry. They may start on its nodes until an hour before
     #[arg(long, conflicts_with = "beside_jobs")]
     pub(crate) stop_jobs: bool,
+    /// Do not count the unused GPUs in the account's quota, fair share, budget and usage
+    #[arg(long)]
+    pub(crate) maintenance: bool,
     /// Reserve the same nodes again every `day`, `week`, `month`, `2w` or `10d`, at the same local
     /// time of this machine
     #[arg(long, value_parser = parse_repeat, value_name = "EVERY")]

@@ -8,6 +8,7 @@ use jiff::tz::TimeZone;
 use specs::fault::FaultCode;
 use specs::id::ReservationName;
 use specs::unit::{Millis, Timestamp};
+use specs::version::ClusterVersion;
 use specs::wire::client::{
     CreateReservationRequest, DeleteReservationRequest, Empty, Period, ReservationView,
 };
@@ -66,6 +67,7 @@ fn details(view: &ReservationView) -> Vec<(&'static str, String)> {
         ("Reservation", view.name.to_string()),
         ("Account", view.account.to_string()),
         ("GPUs", format!("{} × {class}: {} used by it", view.gpus, view.used)),
+        ("Charged", charge_text(view)),
         ("Start", display::moment(view.start)),
         ("End", display::moment(view.end)),
         ("State", state(view).into()),
@@ -83,6 +85,13 @@ fn details(view: &ReservationView) -> Vec<(&'static str, String)> {
         ),
         ("Made", format!("{} by {}", display::moment(view.made_at), view.by)),
     ]
+}
+
+fn charge_text(view: &ReservationView) -> String {
+    if view.is_maintenance {
+        return "only its jobs (maintenance)".into();
+    }
+    format!("its jobs, and its unused GPUs ({} now)", display::decimal(view.charged_milli, 3))
 }
 
 async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
@@ -115,8 +124,12 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
         beside_jobs: args.beside_jobs,
         evicts: args.stop_jobs,
         later,
+        is_maintenance: args.maintenance,
     };
     let mut client = app.client()?;
+    if args.maintenance {
+        client.require_version(ClusterVersion::BILLING, "`--maintenance`").await?;
+    }
     let made = client.call(rpc::ReservationMake, &request).await?;
     client.close().await;
     let Some(view) = made.reservations.first() else {

@@ -22,6 +22,15 @@ pub fn counts(counts: &[ClassCount], cpu_milli: u64) -> String {
     if texts.is_empty() { "0".into() } else { texts.join(", ") }
 }
 
+/// All that counts against the account's limits, as text.
+pub fn used_text(view: &QuotaView) -> String {
+    let used = counts(&view.used, view.used_cpu_milli);
+    match view.reserved.iter().map(|it| it.gpus.0).sum::<u32>() {
+        0 => used,
+        reserved => format!("{used} ({reserved} reserved and unused)"),
+    }
+}
+
 fn cpus_text(cpus: u64) -> String {
     if cpus == 1 { "1 CPU".into() } else { format!("{cpus} CPUs") }
 }
@@ -102,6 +111,8 @@ document! {
         pool_uid: Option<u32> = pool_uid(view),
         /// GPUs in use by the account and its subaccounts, here and at peers.
         used: Vec<ClassCountDocument> = each(&view.used),
+        /// The part of `used` that is reserved, and that no job holds.
+        reserved: Vec<ClassCountDocument> = each(&view.reserved),
         /// The average of `used`, in which recent use has more weight.
         lately: Vec<ClassCountDocument> = each(&view.lately),
         /// The most CPUs that its jobs without GPUs may hold; null for no limit.
@@ -140,7 +151,7 @@ impl Listed for QuotaView {
             Item::maybe(max_text(self)),
             Item::maybe(guaranteed_text(self)),
             Item::of(weight(self)),
-            Item::of(counts(&self.used, self.used_cpu_milli)),
+            Item::of(used_text(self)),
             Item::of(counts(&self.lately, self.lately_cpu_milli)),
             Item::maybe(quota.and_then(|quota| quota.priority_max)),
             Item::maybe(quota.and_then(|quota| quota.priority_default)),

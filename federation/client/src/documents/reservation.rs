@@ -40,6 +40,10 @@ document! {
         made_at: Option<u64> = display::moment_ms(view.made_at),
         /// The jobs of other accounts are evicted when it begins.
         stops_jobs: bool = view.evicts,
+        /// Its account is not charged for unused GPUs.
+        maintenance: bool = view.is_maintenance,
+        /// Thousandths of GPUs for which the account pays now, although no job holds them.
+        charged_gpu_milli: u64 = view.charged_milli,
         /// The number of occurrences after this one.
         times_left: u32 = view.times_left,
         /// The end of the last occurrence, in milliseconds since 1970.

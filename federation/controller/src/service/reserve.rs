@@ -50,7 +50,11 @@ pub(crate) async fn make(
         at,
         evicts: args.evicts,
         later: args.later,
+        is_maintenance: args.is_maintenance,
     };
+    if command.is_maintenance {
+        state.version.require(ClusterVersion::BILLING, "`--maintenance`")?;
+    }
     if command.evicts || !command.later.is_empty() {
         state
             .version

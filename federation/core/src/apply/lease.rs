@@ -13,6 +13,7 @@ use specs::wire::peer::GuestPhase;
 
 use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
+use super::metering::reservations::ReservedPlacement;
 use super::{blame, job, metering};
 use super::{engine_hooks, eviction, gang_driver, peering, ports, quota, retry, service, uid_pool};
 use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPlan, Reply};
@@ -24,6 +25,7 @@ use crate::state::{
 };
 
 pub(crate) fn commit_plan(state: &mut State, fx: &mut Effects, command: &CommitPlan) -> Reply {
+    metering::reservations::count(state, fx, command.at);
     let mut taken = 0;
     let mut dropped = 0;
     for assignment in &command.assignments {
@@ -74,10 +76,17 @@ fn assign_here(
     let class = quota::class_of(state, &plan.parts);
     let spec = job.spec();
     let held = held_gpus::of_parts(state, &spec, &plan.parts);
-    if rules::quota::check(state, &Charge::new(&job, &spec, class.clone()).holding(held)).is_err() {
+    let charge = Charge::new(&job, &spec, class.clone()).holding(held);
+    let charge = rules::quota::on_node(state, charge, plan.parts.first().map(|part| &part.node));
+    if rules::quota::check(state, &charge).is_err() {
         return false;
     }
-    start_here(state, fx, job, plan, class, at)
+    let placement = ReservedPlacement::of(state, &job, plan);
+    let has_started = start_here(state, fx, job, plan, class, at);
+    if let Some(placement) = placement {
+        placement.subtract(state);
+    }
+    has_started
 }
 
 /// Starts the job's next attempt without a check.

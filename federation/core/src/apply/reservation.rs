@@ -104,11 +104,13 @@ pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateReserv
     if state.version < SINCE {
         return Reply::NoOp("the site's version has no reservations");
     }
+    let is_maintenance = command.is_maintenance && state.version >= ClusterVersion::BILLING;
     if let Some(known) = state.reservations.get(&command.name) {
         // Its nodes were chosen on the first request.
         let is_same = (&known.account, &known.class, known.gpus, known.start, known.end)
             == (&command.account, &command.class, command.gpus, command.start, command.end)
-            && (known.evicts, &known.later) == (command.evicts, &command.later);
+            && (known.evicts, &known.later) == (command.evicts, &command.later)
+            && known.is_maintenance == is_maintenance;
         if is_same && (command.gpus > GpuCount::ZERO || known.nodes == command.nodes) {
             return Reply::NoOp("there is this reservation already");
         }
@@ -150,6 +152,7 @@ pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateReserv
         made_at: command.at,
         evicts: command.evicts,
         later: command.later.clone(),
+        is_maintenance,
     };
     state.agreed.reservations.insert(command.name.clone(), reservation);
     fx.insert(Effect::Plan);
@@ -214,6 +217,8 @@ pub(crate) fn end(state: &mut State, fx: &mut Effects, command: &DeleteReservati
     if command.over_at != Timestamp(0) && known.end > command.over_at {
         return Reply::NoOp("its present time is not over");
     }
+    let at = command.over_at.max(command.deleted_at);
+    super::metering::reservations::close(state, fx, &known.key(), at);
     if command.over_at != Timestamp(0) && known.advance(command.over_at) {
         state.agreed.reservations.insert(command.name.clone(), known);
         fx.insert(Effect::Plan);
@@ -223,7 +228,7 @@ pub(crate) fn end(state: &mut State, fx: &mut Effects, command: &DeleteReservati
         state.reserved.remove(&(node.clone(), command.name.clone()));
     }
     state.agreed.reservations.remove(&command.name);
-    end_jobs_without_reservation(state, fx, command.over_at.max(command.deleted_at));
+    end_jobs_without_reservation(state, fx, at);
     fx.insert(Effect::Plan);
     Reply::Done
 }

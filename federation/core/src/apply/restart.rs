@@ -97,7 +97,8 @@ fn recheck_growth(state: &State, command: &GrowJob, nodes: u32) -> Result<(), &'
     if !are_available(state, job, &command.nodes) {
         return Err("a node is no longer available");
     }
-    quota::check(state, &growth_charge(job, &spec, class, nodes))
+    let first = command.nodes.first().filter(|_| matches!(job.phase, JobPhase::Leased(_)));
+    quota::check(state, &quota::on_node(state, growth_charge(job, &spec, class, nodes), first))
         .map_err(|_| "the job's quota does not allow that size")
 }
 

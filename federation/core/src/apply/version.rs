@@ -185,6 +185,7 @@ impl Command {
             | Self::SetStorageLimit(_) => ClusterVersion::FILES,
             Self::SetSso(_) | Self::SignIn(_) | Self::EndSession(_) => ClusterVersion::SIGN_ON,
             Self::LimitToGroups(_) => ClusterVersion::KEY_ROTATION,
+            Self::CountReservations(_) => ClusterVersion::BILLING,
             Self::CountAllocations(_) => ClusterVersion::SHARED_ENGINES,
             Self::PrepareAuthority(_) | Self::RotateAuthority(_) => ClusterVersion::KEY_ROTATION,
             Self::RecordEngine(_)
@@ -259,6 +260,9 @@ pub(crate) fn set(state: &mut State, command: &SetVersion) -> Reply {
     }
     if command.version == ClusterVersion::ISOLATION {
         uid_pool::begin(state);
+    }
+    if command.version == ClusterVersion::BILLING {
+        metering::reservations::handle_upgrade(state);
     }
     if command.version == ClusterVersion::COPIES {
         metering::restored::handle_upgrade(state);

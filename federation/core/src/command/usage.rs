@@ -17,6 +17,11 @@ specs::message! {
         1 => at: Timestamp,
     }
 
+    /// Counts the unused GPUs of all reservations. Since `ClusterVersion::BILLING`.
+    pub struct CountReservations {
+        1 => at: Timestamp,
+    }
+
     /// At the home: a host has changed what it charges.
     pub struct RecordTariff {
         1 => host: SiteId,

@@ -7,7 +7,9 @@ use specs::id::{GpuClass, NodeId};
 use specs::job::{GPUS_PER_NODE_MAX, JobSpec};
 use specs::unit::GpuCount;
 
+use super::metering::reservations::open_milli;
 use super::quota::{PlannedUse, QuotaExceeded};
+use super::reservation::serving;
 use super::{engines, held_gpus};
 use crate::state::charge::Charge;
 use crate::state::{Gpu, Job, State};
@@ -37,12 +39,12 @@ impl NodeQuota {
         taken: &PlannedUse,
         job: &Job,
         spec: &JobSpec,
+        charge: &Charge,
         largest: GpuCount,
     ) -> Self {
         if !held_gpus::applies_to(state, spec) {
             return Self::default();
         }
-        let charge = Charge::new(job, spec, None);
         let most = charge.clone().holding(largest.times(spec.nodes));
         if !most.has_unused || taken.closed_to(state, &most, spec).is_ok_and(|it| it.is_empty()) {
             return Self::default();
@@ -51,6 +53,9 @@ impl NodeQuota {
         let mut can_avoid = false;
         let mut verdicts = Vec::new();
         for (class, mut nodes) in nodes_by_class(state, spec) {
+            if charge.is_reserved && spec.reservation.is_none() {
+                nodes.retain(|node| serving(state, node.id, &charge.account).is_some());
+            }
             nodes.sort_unstable();
             let charge = charge.of(class.clone());
             let gangs: Vec<&[SizedNode<'_>]> = nodes.windows(spec.nodes.max(1) as usize).collect();
@@ -87,18 +92,24 @@ impl NodeQuota {
 
     /// Like [`Self::new`], outside a plan.
     pub(crate) fn of(state: &State, job: &Job, spec: &JobSpec) -> Self {
-        Self::new(state, &PlannedUse::default(), job, spec, GpuCount(GPUS_PER_NODE_MAX))
+        let charge = Charge::new(job, spec, None);
+        Self::new(state, &PlannedUse::default(), job, spec, &charge, GpuCount(GPUS_PER_NODE_MAX))
     }
 }
 
-/// The limit that keeps a queued job from starting at its home.
+/// The limit that keeps a queued job from starting at its home. It is assumed to start in its
+/// account's reservations if they have enough unused GPUs.
 pub(crate) fn binding_limit(state: &State, job: &Job, spec: &JobSpec) -> Option<QuotaExceeded> {
-    let of_request = PlannedUse::default().closed(state, job, spec).err();
+    let taken = PlannedUse::default();
+    let mut charge = Charge::new(job, spec, None);
+    charge.is_reserved |= open_milli(state, &charge.account) >= charge.milli(state.version);
+    let of_request = taken.closed_to(state, &charge, spec).err();
     // The request of such a script has the size of its nodes.
     if spec.takes_all_gpus() {
         return of_request;
     }
-    NodeQuota::of(state, job, spec).exceeded.or(of_request)
+    let largest = GpuCount(GPUS_PER_NODE_MAX);
+    NodeQuota::new(state, &taken, job, spec, &charge, largest).exceeded.or(of_request)
 }
 
 /// The GPUs of the largest node that the site has, or that one of its engines provides.

@@ -1,6 +1,7 @@
 //! Quota: how many GPUs an account's jobs may hold, here and at peers together. It is counted at
 //! the jobs' home, where leases and loans are agreed on, so it holds during a partition.
 //! Jobs without GPUs count only against a limit of CPUs.
+//! The unused GPUs of reservations count too, except for a job that starts inside one.
 //!
 //! A plan may be stale, so [`check`] runs again when an assignment is committed.
 
@@ -11,13 +12,16 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{AccountId, GpuClass, RequestId, Revision};
+use specs::id::{AccountId, GpuClass, NodeId, RequestId, Revision};
 use specs::job::JobSpec;
 use specs::quota::{Limit, Priorities, Quota};
 use specs::unit::GpuCount;
+use specs::usage::millionths_text;
 use specs::version::ClusterVersion;
 
 use super::metering::budgets::spent_budget;
+use super::metering::reservations::unused_milli;
+use super::reservation::serving;
 use super::suggestions::meant_account;
 use crate::state::charge::{
     ArrayLimit, Charge, GpuUse, UseKey, account_of, is_own, keys, to_milli,
@@ -38,6 +42,8 @@ pub(crate) enum QuotaExceeded {
         asked: GpuCount,
         /// As in [`Charge`].
         has_unused: bool,
+        /// The part of `milli` that is reserved, and that no job holds.
+        reserved_milli: u64,
     },
     /// The CPU limit of the account named.
     Cpus { account: AccountId, max: u32, used_milli: u64 },
@@ -59,13 +65,17 @@ impl QuotaExceeded {
 impl fmt::Display for QuotaExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Account { account, class, max, milli, asked, has_unused, .. } => {
+            Self::Account {
+                account, class, max, milli, reserved_milli, asked, has_unused, ..
+            } => {
                 let of = class.as_ref().map(ToString::to_string);
                 let of = of.map_or_else(String::new, |class| alloc::format!(" of {class}"));
-                let used = milli / 1_000;
-                let part = alloc::format!(".{:03}", milli % 1_000);
-                let part = part.trim_end_matches('0').trim_end_matches('.');
-                write!(f, "{account} may hold {max} GPUs{of} and holds {used}{part}")?;
+                let used = millionths_text(milli.saturating_mul(1_000));
+                write!(f, "{account} may hold {max} GPUs{of} and holds {used}")?;
+                if *reserved_milli > 0 {
+                    let reserved = millionths_text(reserved_milli.saturating_mul(1_000));
+                    write!(f, " ({reserved} reserved and unused)")?;
+                }
                 if *has_unused {
                     write!(f, "; the job would hold {asked}, because its nodes are exclusive")?;
                 }
@@ -117,7 +127,10 @@ fn check_beside(state: &State, charge: &Charge, taken: &PlannedUse) -> Result<()
         for limit in quota.limits_of(state.version, charge.class.as_ref()) {
             let Some(max) = limit.max else { continue };
             let key = UseKey { account: account.clone(), class: limit.class.clone() };
-            let used = use_beside(state, &key, &taken.gpus);
+            let reserved_milli =
+                if charge.is_reserved { 0 } else { unused_beside(state, &key, &taken.reserved) };
+            let used =
+                use_beside(state, &key, &taken.gpus).plus(GpuUse::from_milli(reserved_milli));
             if used.plus(charge.held).milli(state.version) > to_milli(max) {
                 let milli = used.milli(state.version);
                 let used = used.gpus(state.version);
@@ -129,6 +142,7 @@ fn check_beside(state: &State, charge: &Charge, taken: &PlannedUse) -> Result<()
                     milli,
                     asked: charge.held.gpus(state.version),
                     has_unused: charge.has_unused,
+                    reserved_milli,
                 });
             }
         }
@@ -248,7 +262,32 @@ pub(crate) fn held_beside(
     key: &UseKey,
     taken: &BTreeMap<UseKey, GpuUse>,
 ) -> GpuCount {
-    use_beside(state, key, taken).gpus(state.version)
+    let unused = GpuUse::from_milli(unused_beside(state, key, &BTreeMap::new()));
+    use_beside(state, key, taken).plus(unused).gpus(state.version)
+}
+
+/// The unused thousandths of GPUs in reservations, without those that a plan has assigned.
+fn unused_beside(state: &State, key: &UseKey, taken: &BTreeMap<UseKey, GpuUse>) -> u64 {
+    if state.reservation_meters.is_empty() {
+        return 0;
+    }
+    let left = key.covered(state.version).into_iter().map(|key| {
+        let assigned = taken.get(&key).map_or(0, |it| it.milli(state.version));
+        unused_milli(state, &key).saturating_sub(assigned)
+    });
+    left.sum()
+}
+
+/// True if unused GPUs of reservations count for the account or one of its parents.
+pub(crate) fn counts_reservations(state: &State, account: &AccountId) -> bool {
+    !state.reservation_meters.is_empty()
+        && account.line().any(|account| unused_milli(state, &UseKey { account, class: None }) > 0)
+}
+
+/// The charge of an attempt whose first node at this site is that one.
+pub(crate) fn on_node(state: &State, mut charge: Charge, node: Option<&NodeId>) -> Charge {
+    charge.is_reserved |= node.is_some_and(|node| serving(state, node, &charge.account).is_some());
+    charge
 }
 
 fn use_beside(state: &State, key: &UseKey, taken: &BTreeMap<UseKey, GpuUse>) -> GpuUse {
@@ -277,6 +316,8 @@ pub(crate) fn take(taken: &mut BTreeMap<UseKey, GpuUse>, charge: &Charge) {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PlannedUse {
     gpus: BTreeMap<UseKey, GpuUse>,
+    /// The part of `gpus` that is in reservations.
+    reserved: BTreeMap<UseKey, GpuUse>,
     arrays: BTreeMap<Revision, u32>,
 }
 
@@ -337,6 +378,19 @@ impl PlannedUse {
         }
     }
 
+    /// Like [`Self::closed_to`], for a start inside a reservation.
+    ///
+    /// # Errors
+    /// The binding limit, if no acceptable class is left.
+    pub(crate) fn closed_inside(
+        &self,
+        state: &State,
+        charge: &Charge,
+        spec: &JobSpec,
+    ) -> Result<Vec<GpuClass>, QuotaExceeded> {
+        self.closed_to(state, &Charge { is_reserved: true, ..charge.clone() }, spec)
+    }
+
     /// Like [`check`], beside what is taken.
     pub(crate) fn check(&self, state: &State, charge: &Charge) -> Result<(), QuotaExceeded> {
         check_beside(state, charge, self)
@@ -345,6 +399,9 @@ impl PlannedUse {
     /// Counts the GPUs that the plan assigns to a job.
     pub(crate) fn take(&mut self, charge: &Charge) {
         take(&mut self.gpus, charge);
+        if charge.is_reserved {
+            take(&mut self.reserved, charge);
+        }
         if let Some(array) = charge.array {
             *self.arrays.entry(array.admission).or_default() += 1;
         }

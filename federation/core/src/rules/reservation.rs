@@ -14,7 +14,7 @@ use super::fits;
 use crate::command::{CreateReservation, LeasePlan};
 use crate::state::charge::account_of;
 use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Gpu, Job, JobPhase, Lease, Node, Reservation, State};
+use crate::state::{Gpu, Job, JobPhase, Lease, Node, Reservation, ReservationKey, State};
 
 /// The request for a reservation.
 #[derive(Debug, Clone, Copy)]
@@ -192,6 +192,16 @@ pub(crate) fn of_node<'a>(
 /// True if the node is in a reservation that has not been ended.
 pub(crate) fn is_reserved(state: &State, node: &NodeId) -> bool {
     !state.reserved.is_empty() && of_node(state, node).next().is_some()
+}
+
+/// The reservation of the node that has begun, if the account's jobs may use it. None below
+/// [`ClusterVersion::BILLING`].
+pub(crate) fn serving(state: &State, node: &NodeId, account: &AccountId) -> Option<ReservationKey> {
+    if state.reservation_meters.is_empty() {
+        return None;
+    }
+    let own = of_node(state, node).filter(|(_, it)| it.serves(account));
+    own.map(|(_, it)| it.key()).find(|key| state.reservation_meters.contains(key))
 }
 
 impl Reservation {

@@ -45,6 +45,11 @@ pub(crate) struct GpuUse {
 }
 
 impl GpuUse {
+    /// Only for versions that count fractions exactly.
+    pub(crate) fn from_milli(milli: u64) -> Self {
+        Self { milli, ..Self::default() }
+    }
+
     pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             whole: self.whole.plus(other.whole),
@@ -94,6 +99,8 @@ pub(crate) struct Charge {
     pub is_own: bool,
     /// `held` exceeds the job's request, because its nodes are exclusive.
     pub has_unused: bool,
+    /// The GPUs are in a reservation, so they count in the quota before the job takes them.
+    pub is_reserved: bool,
 }
 
 /// How many jobs of an array may run at once.
@@ -123,7 +130,8 @@ impl Charge {
                 ..GpuUse::default()
             },
         };
-        Self { account, class, held, array, is_own, has_unused: false }
+        let is_reserved = spec.reservation.is_some();
+        Self { account, class, held, array, is_own, has_unused: false, is_reserved }
     }
 
     /// The charge on exclusive nodes with that many GPUs. It is never less than the request.

@@ -236,6 +236,7 @@ tables! {
     981 => open_bucket_tasks: Plain,
     982 => ended_bucket_tasks: Plain,
     1300 => former_names: Plain,
+    1520 => reservation_meters: Plain,
     1560 => prices: Plain,
     1561 => restored_prices: Plain,
     1562 => credits: Plain,

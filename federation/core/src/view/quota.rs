@@ -1,6 +1,6 @@
 //! The views of quotas and their usage.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -10,9 +10,10 @@ use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::{ClassCount, QuotaView};
 
 use crate::rules::metering::credits::recorded_budget;
+use crate::rules::metering::reservations::unused_milli;
 use crate::rules::suggestions::meant_account;
 use crate::state::State;
-use crate::state::charge::UseKey;
+use crate::state::charge::{GpuUse, UseKey};
 
 /// The refusal to remove a limit that does not exist.
 #[must_use]
@@ -55,6 +56,7 @@ pub fn quota_views(state: &State, at: Timestamp) -> Vec<QuotaView> {
             entry.used_cpu_milli = used.cpu_milli;
         }
     }
+    add_reservations(&mut views, state);
     for (account, recent) in state.recent.iter() {
         let entry = view_of(&mut views, state, account);
         entry.lately_cpu_milli = recent.lately_cpu_milli(at);
@@ -67,6 +69,27 @@ pub fn quota_views(state: &State, at: Timestamp) -> Vec<QuotaView> {
     views.into_values().collect()
 }
 
+/// Adds the unused GPUs of reservations to the use of their accounts and all parents.
+fn add_reservations(views: &mut BTreeMap<AccountId, QuotaView>, state: &State) {
+    let mut counts = BTreeSet::new();
+    for (key, meter) in state.reservation_meters.iter() {
+        for (class, _) in meter.rates() {
+            counts.extend(key.account.line().map(|account| (account, class)));
+        }
+    }
+    for (account, class) in counts {
+        let view = view_of(views, state, &account);
+        let key = UseKey { account, class: Some(class.clone()) };
+        let of_jobs = state.used.get(&key).copied().unwrap_or_default();
+        let gpus = of_jobs.plus(GpuUse::from_milli(unused_milli(state, &key))).gpus(state.version);
+        view.used.retain(|it| it.class != *class);
+        view.used.push(ClassCount { class: class.clone(), gpus });
+        view.used.sort_by(|one, other| one.class.cmp(&other.class));
+        let gpus = gpus.minus(of_jobs.gpus(state.version));
+        view.reserved.push(ClassCount { class: class.clone(), gpus });
+    }
+}
+
 /// The account's view, which is inserted without usage if it is missing.
 fn view_of<'a>(
     views: &'a mut BTreeMap<AccountId, QuotaView>,
@@ -77,6 +100,7 @@ fn view_of<'a>(
         account: account.clone(),
         quota: state.quotas.get(account).cloned(),
         used: Vec::new(),
+        reserved: Vec::new(),
         lately: Vec::new(),
         pool_uid: state.identities.get(account).map_or(0, |identity| identity.uid),
         used_cpu_milli: 0,

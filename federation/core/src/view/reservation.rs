@@ -12,6 +12,7 @@ use specs::wire::client::ReservationView;
 use super::deadline::between;
 use super::why::messages::{span, time_limit};
 use crate::rules::fits;
+use crate::rules::metering::reservations::charged;
 use crate::rules::reservation::gpus_of;
 use crate::state::{Job, Reservation, State};
 
@@ -66,6 +67,8 @@ fn view(
         made_at: reservation.made_at,
         number: reservation.number,
         evicts: reservation.evicts,
+        is_maintenance: reservation.is_maintenance,
+        charged_milli: charged(state, reservation, at).values().sum(),
         times_left: u32::try_from(reservation.later.len()).unwrap_or(u32::MAX),
         last_end: reservation.later.last().map_or(reservation.end, |last| last.end),
     }

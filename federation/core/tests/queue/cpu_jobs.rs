@@ -304,6 +304,7 @@ fn node_without_gpus_can_be_reserved() {
         at,
         beside_jobs: false,
         evicts: false,
+        is_maintenance: false,
         later: Vec::new(),
     };
     site.set_quota("ada", None, 0, 8);

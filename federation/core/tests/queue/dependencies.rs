@@ -234,6 +234,7 @@ fn reserve(site: &mut Site, starts_in: u64) {
         by: "ops".into(),
         at: Timestamp(site.now),
         evicts: false,
+        is_maintenance: false,
         later: vec![],
     }));
     assert_eq!(reply, Reply::Done);

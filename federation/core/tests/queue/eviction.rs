@@ -139,6 +139,7 @@ fn works(site: &Site, node: &str, from: u64, to: u64) -> CreateReservation {
         by: "ops".into(),
         at: Timestamp(site.now),
         evicts: true,
+        is_maintenance: false,
         later: vec![],
     }
 }

@@ -130,6 +130,7 @@ fn unlimited_jobs_do_not_block_short_ones_before_a_reservation() {
         by: "ops".into(),
         at: Timestamp(site.now),
         evicts: false,
+        is_maintenance: false,
         later: vec![],
     };
     site.apply(Command::CreateReservation(it));

@@ -107,6 +107,7 @@ fn a_retry_uses_another_reserved_node() {
         by: "ops".into(),
         at: Timestamp(site.now),
         evicts: false,
+        is_maintenance: false,
         later: vec![],
     };
     assert_eq!(site.apply(Command::CreateReservation(reservation)), Reply::Done);

@@ -45,6 +45,7 @@ fn ask(site: &Site, name: &str, gpus: u32, window: Range<u64>) -> CreateReservat
         by: "ops".into(),
         at: Timestamp(site.now),
         evicts: false,
+        is_maintenance: false,
         later: vec![],
     }
 }

@@ -254,6 +254,7 @@ pub(crate) fn reserve(site: &mut Site, node: &str, from: u64) {
         by: "ops".into(),
         at: Timestamp(site.now),
         evicts: false,
+        is_maintenance: false,
         later: vec![],
     };
     assert_eq!(site.apply(Command::CreateReservation(it)), Reply::Done);

@@ -260,6 +260,7 @@ fn a_renamed_node_keeps_its_records_and_refuses_other_agents() {
         by: "ada".into(),
         at: AT,
         evicts: false,
+        is_maintenance: false,
         later: Vec::new(),
     };
     assert_eq!(site.apply(Command::CreateReservation(reserve)), Reply::Done);

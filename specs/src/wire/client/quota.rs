@@ -101,6 +101,8 @@ crate::message! {
         130 => stored_bytes: u64,
         131 => storage_max_bytes: Option<u64>,
         140 => budget: Option<Budget>,
+        /// The part of `used` that is reserved, and that no job holds.
+        1520 => reserved: Vec<ClassCount>,
     }
 
     /// The Unix user id that a peer's account has at this site.

@@ -30,6 +30,8 @@ crate::message! {
         9 => evicts: bool,
         /// Further times for which the same nodes are reserved, in order.
         10 => later: Vec<Period>,
+        /// The account is not charged.
+        1520 => is_maintenance: bool,
     }
 
     /// Ends a reservation, or cancels one that has not begun.
@@ -62,6 +64,9 @@ crate::message! {
         17 => last_end: Timestamp,
         /// The number of further jobs of other accounts, which the user may not see.
         18 => hidden_others: u32,
+        1520 => is_maintenance: bool,
+        /// Thousandths of GPUs for which the account pays now, although no job holds them.
+        1521 => charged_milli: u64,
     }
 
     pub struct ReservationViews {

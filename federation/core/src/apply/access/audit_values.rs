@@ -497,6 +497,7 @@ impl AuditAttributes {
         self.set("end_ms", reservation.end);
         self.set("repetitions", reservation.later.len());
         self.set("evicts", reservation.evicts);
+        self.set_some("maintenance", reservation.is_maintenance.then_some(true));
         Some(())
     }
 

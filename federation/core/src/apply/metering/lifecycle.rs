@@ -74,6 +74,7 @@ pub(crate) fn handle_rollback(state: &mut State, fx: &mut Effects) {
 /// Below `ClusterVersion::COPIES`, this drops the usage that has no final record.
 /// Hosts can still bill their loans, which have ended by `ended_at`.
 pub(crate) fn handle_restore(state: &mut State, ended_at: Timestamp) {
+    super::reservations::handle_restore(state);
     state.agreed.meters = Table::default();
     state.agreed.outbox = Table::default();
     for (key, loan) in core::mem::take(&mut state.agreed.unbilled).iter() {

@@ -21,6 +21,7 @@ pub(super) mod leases;
 pub(super) mod lifecycle;
 pub(super) mod loans;
 pub(super) mod prices;
+pub(super) mod reservations;
 pub(super) mod restored;
 pub(super) mod startup;
 pub(super) mod tariffs;

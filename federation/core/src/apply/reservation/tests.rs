@@ -20,6 +20,7 @@ fn make(at: u64) -> CreateReservation {
         by: "ops".into(),
         at: Timestamp(at),
         evicts: false,
+        is_maintenance: false,
         later: Vec::new(),
     }
 }
@@ -92,6 +93,7 @@ fn a_reservation_serves_only_its_account_and_subaccounts() {
         by: String::new(),
         made_at: Timestamp(0),
         evicts: false,
+        is_maintenance: false,
         later: Vec::new(),
     };
     let serves = |name: &str| it.serves(&name.parse().unwrap());

@@ -50,6 +50,12 @@ impl ProvisionalUsage<'_> {
                 visit(tagged(record_of(state, &loan.attempt, day, efficiency), &loan.tags));
             }
         }
+        for mut meter in state.reservation_meters.values().cloned() {
+            meter.advance(clock.at);
+            for unused in meter.classes.iter().filter(|it| selects(&it.terms, &it.tags)) {
+                unused.days.iter().for_each(|day| visit(unused.record(state, *day)));
+            }
+        }
         for queued in state.outbox.values().chain(state.restored_usage.values()) {
             if queued.tags.as_ref().is_some_and(|tags| selects(&queued.record.attempt, tags)) {
                 visit(TaggedRecord { status: RecordStatus::Provisional, ..queued.clone() });
@@ -104,6 +110,11 @@ impl ProvisionalUsage<'_> {
         for (key, loan) in state.unbilled.iter().filter(|(_, loan)| loan.ran.end > clock.at) {
             let ran = TimeSpan { end: clock.at, ..loan.ran };
             counted.agreed.unbilled.insert(key.clone(), UnbilledLoan { ran, ..loan.clone() });
+        }
+        for (key, meter) in state.reservation_meters.iter() {
+            let mut meter = meter.clone();
+            meter.advance(clock.at);
+            counted.agreed.reservation_meters.insert(key.clone(), meter);
         }
         counted
     }

@@ -8,10 +8,11 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::usage::Budget;
 
 use super::provisional::ProvisionalUsage;
-use crate::command::{Command, MarkBudget, ReviewMeters, SetSpentBudgets};
+use crate::command::{Command, CountReservations, MarkBudget, ReviewMeters, SetSpentBudgets};
 use crate::rules::metering::batches::overdue;
 use crate::rules::metering::budgets::{payers, period_of, spending_in, with_final_records};
 use crate::rules::metering::credits::after_credits;
+use crate::rules::metering::reservations::is_count_due;
 use crate::state::State;
 
 const BUDGET_INTERVAL: Millis = Millis(500);
@@ -37,6 +38,9 @@ impl UsageReview {
         if clock.now.since(self.overdue_checked_at.unwrap_or(clock.reign)) >= OVERDUE_INTERVAL {
             self.overdue_checked_at = Some(clock.now);
             needs_review |= !overdue(state, clock.at).is_empty();
+        }
+        if is_count_due(state, clock.at) {
+            commands.push(Command::CountReservations(CountReservations { at: clock.at }));
         }
         if needs_review {
             commands.push(Command::ReviewMeters(ReviewMeters { at: clock.at }));

@@ -36,7 +36,8 @@ use crate::leader::queue::held_nodes::RepairClaim;
 use crate::leader::queue::job_groups::{GroupId, JobGroups};
 use crate::rules::elastic::claimed_spec;
 use crate::rules::held_gpus;
-use crate::rules::quota::{PlannedUse, QuotaExceeded};
+use crate::rules::node_quota::NodeQuota;
+use crate::rules::quota::{PlannedUse, QuotaExceeded, on_node};
 use crate::state::charge::Charge;
 use crate::state::{Job, State};
 use home_site::{excluded_nodes, hold_nodes};
@@ -330,7 +331,7 @@ impl<'a, 'view> Planner<'a, 'view> {
             self.hold_nodes(job.id);
             return Decision::Wait(WaitReason::NoStore);
         }
-        let key = match self.quota_taken.closed_to(self.state, &pending.charge, &pending.spec) {
+        let key = match self.quota_taken.closed_inside(self.state, &pending.charge, &pending.spec) {
             Ok(closed) => pending.key(closed),
             Err(limit) => {
                 if let Some(start) = self.place_with_other_shape(request) {
@@ -341,8 +342,10 @@ impl<'a, 'view> Planner<'a, 'view> {
                 return Decision::Wait(WaitReason::OverQuota(limit));
             }
         };
-        if let Some((class, loan)) =
-            self.peers.as_ref().and_then(|it| it.draw_claimed(request, &key, &self.quota_taken))
+        let outside = self.key_outside(request, &key);
+        if let Ok(key) = &outside
+            && let Some((class, loan)) =
+                self.peers.as_ref().and_then(|it| it.draw_claimed(request, key, &self.quota_taken))
         {
             return self.start(request, class, AssignmentPlace::There(loan));
         }
@@ -352,11 +355,29 @@ impl<'a, 'view> Planner<'a, 'view> {
         if let Some(start) = self.place_with_other_shape(request) {
             return start;
         }
-        let quota = self.node_quota(request);
+        let quota = self.node_quota(request, &pending.charge);
         if pending.spec.reservation.is_some() {
             let no_capacity = WaitReason::NoCapacityInReservation { closed: key.closed };
             return Decision::Wait(quota.exceeded.map_or(no_capacity, WaitReason::OverQuota));
         }
+        self.place_at_peer(request, outside, quota)
+    }
+
+    /// For a job that does not fit at home. `outside` is the result of [`Self::key_outside`].
+    fn place_at_peer(
+        &mut self,
+        request: Request<'_>,
+        outside: Result<AskKey, QuotaExceeded>,
+        quota: NodeQuota,
+    ) -> Decision {
+        let job = request.job;
+        let key = match outside {
+            Ok(key) => key,
+            Err(limit) => {
+                self.hold_nodes(job.id);
+                return Decision::Wait(WaitReason::OverQuota(limit));
+            }
+        };
         let stays =
             self.inputs.recalling.contains(&job.id) || self.size_after_burn_ins(request).is_some();
         let peers = self.peers.as_mut().filter(|_| !stays);
@@ -436,6 +457,7 @@ impl<'a, 'view> Planner<'a, 'view> {
         };
         if let AssignmentPlace::Here(lease) = &place {
             charge = charge.holding(held_gpus::of_parts(self.state, &pending.spec, &lease.parts));
+            charge = on_node(self.state, charge, lease.parts.first().map(|part| &part.node));
         }
         self.quota_taken.take(&charge);
         Decision::Start { place, charge, shape: None }

@@ -30,6 +30,7 @@ use super::held_nodes::{BackfillHold, PendingPreemption, RepairClaim};
 use super::job_groups::{GroupId, JobGroups};
 use super::lease_ends::FreeSoon;
 use crate::leader::placement::file_locations::FileLocations;
+use crate::rules::metering::reservations::unused_milli;
 use crate::rules::quota::{QuotaExceeded, exact_use, held_beside, is_due, take};
 use crate::state::charge::{Charge, GpuUse, UseKey};
 use crate::state::index::QueueKey;
@@ -293,8 +294,8 @@ impl<'a> FairShareQueue<'a> {
         let Some(last) = self.last.take() else { return };
         // A full account can start only jobs without GPUs.
         let is_full = match limit {
-            QuotaExceeded::Account { class: None, max, milli, .. } => {
-                *milli >= u64::from(max.0) * 1_000 && !self.groups.has_cpu_jobs()
+            QuotaExceeded::Account { class: None, max, milli, reserved_milli, .. } => {
+                milli - reserved_milli >= u64::from(max.0) * 1_000 && !self.groups.has_cpu_jobs()
             }
             QuotaExceeded::Account { .. }
             | QuotaExceeded::Cpus { .. }
@@ -530,7 +531,7 @@ fn standing(
         let recent_milli = recent.map_or(0, |recent| recent.lately_milli(class, inputs.at));
         let key = UseKey { account: account.clone(), class: Some(class.clone()) };
         let held = exact_use(state, &key, taken).gpus(state.version);
-        let milli = u64::from(held.0) * 1_000 + recent_milli;
+        let milli = u64::from(held.0) * 1_000 + unused_milli(state, &key) + recent_milli;
         milli.saturating_mul(WHOLE) / gpus.saturating_mul(1_000).max(1)
     });
     let weight = u64::from(quota.map_or(Quota::WEIGHT, Quota::weight));

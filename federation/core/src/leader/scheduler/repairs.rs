@@ -244,7 +244,9 @@ fn initial_claim(state: &State, job: &Job) -> Option<RepairClaim> {
     let attempt = job.attempts.last().filter(|_| !job.cancel && can_claim(&spec))?;
     let class = placed_class(job).or_else(|| Some(&state.repairs.get(&job.id)?.class))?.clone();
     if job.is_queued() {
-        quota::check(state, &Charge::new(job, &job.spec(), Some(class.clone()))).ok()?;
+        let charge = Charge::new(job, &job.spec(), Some(class.clone()));
+        let first = attempt.nodes.first().filter(|_| state.is_own(&attempt.host));
+        quota::check(state, &quota::on_node(state, charge, first)).ok()?;
     }
     let nodes = claimed_nodes(job);
     let preemption = attempt.preempted.as_ref().filter(|_| state.is_own(&attempt.host));

@@ -7,4 +7,5 @@ pub(crate) mod credits;
 pub(crate) mod gaps;
 pub(crate) mod meter;
 pub(crate) mod prices;
+pub(crate) mod reservations;
 pub(crate) mod tariffs;

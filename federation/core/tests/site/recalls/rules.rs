@@ -110,6 +110,7 @@ fn guests_leave_a_reserved_node_before_the_start() {
         at: Timestamp(now),
         beside_jobs: false,
         evicts: false,
+        is_maintenance: false,
         later: Vec::new(),
     };
     let soon = CreateReservation { start: Timestamp(now + 30_000), ..reservation.clone() };

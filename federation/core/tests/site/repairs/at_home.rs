@@ -70,6 +70,7 @@ fn a_gang_keeps_its_nodes_within_a_reservation() {
         by: "admin".into(),
         at: lab.host.wall(),
         evicts: false,
+        is_maintenance: false,
         later: Vec::new(),
     };
     assert_eq!(lab.host.apply(Command::CreateReservation(reservation)), Reply::Done);

@@ -113,6 +113,7 @@ fn a_job_stays_within_its_reservation_and_grows_there_while_others_wait() {
         by: "admin".into(),
         at: lab.host.wall(),
         evicts: false,
+        is_maintenance: false,
         later: Vec::new(),
     };
     assert_eq!(lab.host.apply(Command::CreateReservation(reservation)), Reply::Done);

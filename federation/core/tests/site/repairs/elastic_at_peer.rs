@@ -219,6 +219,7 @@ fn a_reservation_takes_only_its_node() {
         at: Timestamp(now),
         beside_jobs: false,
         evicts: false,
+        is_maintenance: false,
         later: Vec::new(),
     };
     assert_eq!(lab.host.apply(Command::CreateReservation(reservation)), Reply::Done);

@@ -13,7 +13,9 @@ use crate::leader::placement::capacity::plan_view::{AskKey, NodeFilter, PlanView
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::rules::node_quota::{NodeQuota, largest_node};
+use crate::rules::quota::{QuotaExceeded, counts_reservations};
 use crate::rules::{self, cpu_jobs, fits};
+use crate::state::charge::Charge;
 use crate::state::{Job, State};
 
 /// How long a job whose pull has failed waits for another node or for a grant, beyond the time
@@ -38,7 +40,8 @@ impl Planner<'_, '_> {
     /// 3. The shared pool.
     /// 4. Reserved nodes that are not needed yet.
     ///
-    /// A job that names a reservation uses only that reservation, once it has begun.
+    /// A job that names a reservation uses only that reservation, once it has begun. Reserved GPUs
+    /// for which the account pays precede all pools.
     pub(super) fn place_in_pools(
         &mut self,
         request: Request<'_>,
@@ -48,7 +51,11 @@ impl Planner<'_, '_> {
         if !fits::may_be_here(self.state, spec) {
             return None;
         }
-        let quota = self.node_quota(request);
+        if let Some(place) = self.take_unused(request, key) {
+            return Some(place);
+        }
+        let key = &self.key_outside(request, key).ok()?;
+        let quota = self.node_quota(request, &request.pending.charge);
         if quota.exceeded.is_some() {
             return None;
         }
@@ -66,13 +73,49 @@ impl Planner<'_, '_> {
             .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Any))
     }
 
-    pub(super) fn node_quota(&mut self, request: Request<'_>) -> NodeQuota {
+    /// Allocates reserved GPUs that already count in the quota of the job's account.
+    fn take_unused(
+        &mut self,
+        request: Request<'_>,
+        key: &AskKey,
+    ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        let pending = request.pending;
+        if pending.spec.reservation.is_some()
+            || !counts_reservations(self.state, &pending.charge.account)
+        {
+            return None;
+        }
+        let charge = Charge { is_reserved: true, ..pending.charge.clone() };
+        let quota = self.node_quota(request, &charge);
+        let avoided =
+            excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at);
+        self.take_reserved(request, key, &quota.excluded_with(avoided), ReservedPools::Active)
+    }
+
+    /// The key for places outside reservations, where their unused GPUs count in the quota.
+    pub(super) fn key_outside(
+        &self,
+        request: Request<'_>,
+        inside: &AskKey,
+    ) -> Result<AskKey, QuotaExceeded> {
+        let pending = request.pending;
+        let mut key = inside.clone();
+        if counts_reservations(self.state, &pending.charge.account) {
+            let mut closed =
+                self.quota_taken.closed_to(self.state, &pending.charge, &pending.spec)?;
+            closed.retain(|class| !inside.closed.contains(class));
+            key.closed.append(&mut closed);
+        }
+        Ok(key)
+    }
+
+    pub(super) fn node_quota(&mut self, request: Request<'_>, charge: &Charge) -> NodeQuota {
         let spec = &*request.pending.spec;
         if !spec.needs.exclusive || self.state.quotas.is_empty() {
             return NodeQuota::default();
         }
         let largest = *self.largest_node.get_or_insert_with(|| largest_node(self.state));
-        NodeQuota::new(self.state, &self.quota_taken, request.job, spec, largest)
+        NodeQuota::new(self.state, &self.quota_taken, request.job, spec, charge, largest)
     }
 
     fn take_backfill(

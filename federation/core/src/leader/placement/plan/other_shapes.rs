@@ -3,6 +3,7 @@
 use super::{Decision, Planner};
 use crate::command::{AssignmentPlace, LeasePlan};
 use crate::leader::placement::pending_jobs::Request;
+use crate::rules::quota::on_node;
 use crate::rules::{held_gpus, shapes};
 
 impl Planner<'_, '_> {
@@ -17,12 +18,13 @@ impl Planner<'_, '_> {
                 continue;
             }
             let pending = &pending.with_shape(job, shape);
-            let closed = self.quota_taken.closed_to(self.state, &pending.charge, &pending.spec);
+            let closed = self.quota_taken.closed_inside(self.state, &pending.charge, &pending.spec);
             let Ok(closed) = closed else { continue };
             let place = self.place_near_inputs(Request { job, pending }, &pending.key(closed));
             let Some((class, parts)) = place else { continue };
             let held = held_gpus::of_parts(self.state, &pending.spec, &parts);
             let charge = pending.charge.of(class).holding(held);
+            let charge = on_node(self.state, charge, parts.first().map(|part| &part.node));
             self.quota_taken.take(&charge);
             let place = AssignmentPlace::Here(LeasePlan { parts });
             return Some(Decision::Start { place, charge, shape: Some(shape) });

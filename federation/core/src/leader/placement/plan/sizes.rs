@@ -71,7 +71,8 @@ impl Planner<'_, '_> {
         let resized =
             (nodes != request.pending.spec.nodes).then(|| request.pending.with_nodes(job, nodes));
         let pending = resized.as_ref().unwrap_or(request.pending);
-        let closed = self.quota_taken.closed_to(self.state, &pending.charge, &pending.spec).ok()?;
+        let closed =
+            self.quota_taken.closed_inside(self.state, &pending.charge, &pending.spec).ok()?;
         self.place_near_inputs(Request { job, pending }, &pending.key(closed))
     }
 

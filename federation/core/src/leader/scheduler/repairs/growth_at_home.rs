@@ -218,6 +218,7 @@ impl HomeGrowthSearch<'_> {
         let size = spec.elastic?.largest_fitting(|size| {
             let Some(nodes) = gang_of(claim, &own, &spares, size) else { return false };
             let charge = growth_charge(job, spec, &claim.class, size);
+            let charge = quota::on_node(state, charge, Some(first));
             quota::check(state, &charge.holding(of_growth(state, job, &nodes))).is_ok()
         })?;
         gang_of(claim, &own, &spares, size)
