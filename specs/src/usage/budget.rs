@@ -44,7 +44,7 @@ crate::message! {
     #[derive(Copy)]
     pub struct HighestCost {
         1 => gpu_micros: u64,
-        /// None if no place for the job has a price.
+        /// None if no place for the job has a price, or if the user may not see one of them.
         2 => nano_euros: Option<u64>,
         /// The attempts of each job that are included.
         3 => attempts: u32,

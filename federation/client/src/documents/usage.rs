@@ -112,7 +112,7 @@ document! {
     /// The most that a job or an array costs within its time limit.
     pub struct HighestCostDocument(cost: &HighestCost) {
         gpu_hours: f64 = in_units(cost.gpu_micros, MICROS_PER_HOUR),
-        /// Null if no price applies.
+        /// Null if no price applies, or if the user may not see it.
         eur: Option<f64> = cost.nano_euros.map(|it| in_units(it, BILLION)),
         /// The attempts of each job that are included.
         attempts: u32 = cost.attempts,

@@ -14,6 +14,7 @@ use specs::usage::{
 };
 use specs::wire::agent::Cause;
 
+use super::prices::is_priced_tenant;
 use super::why::policy::allows_peer;
 use crate::leader::Leader;
 use crate::rules::access::Principal;
@@ -54,15 +55,21 @@ pub fn cost_preview(
     let account = spec.account.clone().unwrap_or_else(|| account_of(principal.user.as_str()));
     let budgets: Vec<(Budget, AccountId)> =
         account.line().filter_map(|it| Some((leader.budget(state, &it)?, it))).collect();
-    let highest = highest_cost(state, leader, &account, spec);
-    let highest = highest.filter(|cost| cost.nano_euros.is_some() || !budgets.is_empty());
+    let places = billed_places(state, leader, spec);
+    let cost = highest_cost(state, &account, spec, &places, leader.wall());
+    let mut highest = cost.filter(|cost| cost.nano_euros.is_some() || !budgets.is_empty());
+    if let Some(shown) = &mut highest
+        && places.iter().any(|place| has_hidden_price(state, principal, &account, place))
+    {
+        shown.nano_euros = None;
+    }
     if let Some((budget, owner)) = budgets.iter().find(|(budget, _)| budget.is_spent()) {
         let limits = budget.limits_text();
         let warning = format!("{owner} has spent its budget of {limits}, so the job stays queued");
         return CostPreview { highest, warning };
     }
     let warnings = budgets.iter().filter_map(|(budget, owner)| {
-        let excess = highest.and_then(|cost| excess_warning(principal, owner, budget, cost));
+        let excess = cost.and_then(|cost| excess_warning(principal, owner, budget, cost));
         excess.or_else(|| share_warning(owner, budget))
     });
     CostPreview { highest, warning: warnings.collect::<Vec<_>>().join("; ") }
@@ -118,28 +125,45 @@ fn share_warning(owner: &AccountId, budget: &Budget) -> Option<String> {
 /// The GPU-hours and the euros may be those of different places.
 fn highest_cost(
     state: &State,
-    leader: &mut Leader,
     account: &AccountId,
     spec: &JobSpec,
+    places: &[BilledPlace],
+    at: Timestamp,
 ) -> Option<HighestCost> {
-    if spec.time_limit == Millis::ZERO || spec.is_cpu_only() {
-        return None;
-    }
     // `exit` implies `setup`.
     let repeats = spec.retries_on(Cause::Setup) || spec.retries_on(Cause::TimeLimit);
     let attempts = if repeats { spec.retries.saturating_add(1) } else { 1 };
     let millis = spec.time_limit.0.saturating_mul(u64::from(attempts) * u64::from(spec.array));
     let mut cost = HighestCost { gpu_micros: 0, nano_euros: None, attempts };
-    let mut places = places_at_home(state, leader, spec);
-    places.extend(places_at_peers(state, leader, spec));
-    for place in &places {
+    for place in places {
         let gpu_micros = millis.saturating_mul(place.gpu_milli);
-        let hourly = hourly_nano_euros(state, account, place, leader.wall());
+        let hourly = hourly_nano_euros(state, account, place, at);
         cost.gpu_micros = cost.gpu_micros.max(gpu_micros);
         cost.nano_euros =
             cost.nano_euros.max(hourly.map(|it| scale(gpu_micros, it, MICROS_PER_HOUR)));
     }
     (!places.is_empty()).then_some(cost)
+}
+
+/// True if the account would pay a host's price that the user may not see.
+fn has_hidden_price(
+    state: &State,
+    principal: &Principal,
+    account: &AccountId,
+    place: &BilledPlace,
+) -> bool {
+    tenant_price(state, account, &place.host, &place.class).is_none()
+        && is_priced_tenant(state, principal, !state.is_own(&place.host))
+}
+
+/// Empty for a job without a time limit or without GPUs.
+fn billed_places(state: &State, leader: &mut Leader, spec: &JobSpec) -> Vec<BilledPlace> {
+    if spec.time_limit == Millis::ZERO || spec.is_cpu_only() {
+        return Vec::new();
+    }
+    let mut places = places_at_home(state, leader, spec);
+    places.extend(places_at_peers(state, leader, spec));
+    places
 }
 
 fn places_at_home(state: &State, leader: &mut Leader, spec: &JobSpec) -> Vec<BilledPlace> {

@@ -59,7 +59,7 @@ pub(super) fn redact_scores(state: &State, principal: &Principal, sites: &mut [S
     }
 }
 
-fn is_priced_tenant(state: &State, principal: &Principal, is_spilled: bool) -> bool {
+pub(super) fn is_priced_tenant(state: &State, principal: &Principal, is_spilled: bool) -> bool {
     let mut scopes = state.prices.keys().filter(|scope| is_spilled || !scope.is_spilled);
     !principal.sees_all_accounts
         && scopes

@@ -36,7 +36,7 @@ class Budgets(UsageTest):
         for job in jobs:
             home.wait_until("why names it", lambda: "acme has spent its budget" in home.run("job", "why", job))
 
-        home.run("usage", "credit", "add", "acme/vision", "--hours=100", "--reason=prepaid")
+        home.run("usage", "credit", "add", "acme/vision", "--hours=100", "--id=1", "--reason=prepaid")
         self.assertEqual([has_resumed(home, job) for job in jobs], [True, True])
 
     def test_highest_cost_covers_the_shape_of_a_job_and_warns_of_an_ancestors_budget(self) -> None:
@@ -70,5 +70,7 @@ class Budgets(UsageTest):
         home.run("quota", "set", "acme", "--max=8")
         home.wait_until("the peer's price counts", lambda: "and 7 EUR" in checked(home, "--gpus=1", "--time=1h"))
         self.assertIn("and 2 EUR", checked(home, "--gpus=1", "--time=1h", "--no-spill"))
-        home.run("usage", "price", "set", "3")
-        self.assertIn("and 3 EUR", checked(home, "--gpus=1", "--time=1h"))
+        home.run("login", "-", "--name=ada", stdin=home.run("user", "add", "ada", "--role=submitter", "--account=acme"))
+        for price, cost in [("h100=3", "1 GPU-hours\n"), ("3", "1 GPU-hours and 3 EUR\n")]:
+            home.run("usage", "price", "set", price, "--context=berlin")
+            self.assertIn(cost, checked(home, "--gpus=1", "--time=1h", "--context=ada"))
