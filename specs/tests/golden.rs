@@ -84,6 +84,7 @@ const SOURCES: &[&str] = &[
     "usage/batch",
     "usage/budget",
     "usage/calendar",
+    "usage/close",
     "usage/goodput",
     "usage/price",
     "usage/reading",

@@ -693,6 +693,8 @@ specs::message! {
     /// Sets the weights for comparing the costs of sites.
     pub struct SetWeights {
         1 => weights: Weights,
+        /// Absent below `ClusterVersion::BILLING`.
+        1590 => at: Option<Timestamp>,
     }
 
     /// Adds or replaces a data set.
@@ -892,6 +894,7 @@ specs::choice! {
         211 => RecordTariff(RecordTariff),
         212 => AnswerBatch(AnswerBatch),
         213 => SettleBatch(SettleBatch),
+        1590 => CloseMonths(CloseMonths),
         214 => SetBudget(SetBudget),
         215 => SetSpentBudgets(SetSpentBudgets),
         1540 => MarkBudget(MarkBudget),

@@ -73,7 +73,7 @@ pub use command::{
 };
 pub use command::{AllocationTime, CountAllocations, CountReservations};
 pub use command::{
-    AnswerBatch, DeleteRecovered, EnterCredit, MarkBudget, RecordTariff, RecoverUsage,
+    AnswerBatch, CloseMonths, DeleteRecovered, EnterCredit, MarkBudget, RecordTariff, RecoverUsage,
     ReviewMeters, SetBudget, SetPrices, SetSpentBudgets, SettleBatch,
 };
 pub use command::{BeginDataPush, CommitDataPush};
@@ -135,6 +135,7 @@ pub use rules::health::asks_for_proofs;
 pub use rules::host_network::NetworkUser;
 pub use rules::job_calls::{calling_lease, principal_of_attempt};
 pub use rules::metering::batches::current_batch;
+pub use rules::metering::closes::{closes_of, open_reason};
 pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
 pub use rules::network_faults::checked_gang_nodes;
 pub use rules::pod_fields::check_pod_fields;

@@ -67,8 +67,8 @@ use index::{BesideKey, DrawKey, EndKey, NamedKey, QueueKey};
 use lease_spec::LeaseSpec;
 use maintenance::Reboot;
 use metering::{
-    LoanKey, Meter, MonthlySpending, OutboxKey, RestoredMeter, Settlement, Tariff, UnbilledLoan,
-    UsageHead,
+    LoanKey, Meter, MonthlySpending, OutboxKey, PeerCloses, RestoredMeter, Settlement, Tariff,
+    UnbilledLoan, UsageHead,
 };
 use restore::{AttemptDay, BatchGap, LastRestore, RecoveredFolder};
 use table::{Index, Table};
@@ -273,6 +273,8 @@ specs::message! {
         1561 => restored_prices: Index<PriceScope, MicroEuro>,
         /// The latest credits. The usage journal has all.
         1562 => credits: Table<CreditKey, AccountCredit>,
+        /// Empty below [`ClusterVersion::BILLING`].
+        1590 => closes: Table<SiteId, PeerCloses>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -287,7 +289,7 @@ specs::collections! {
     batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits, pushed_sets,
     endpoints, open_bucket_tasks, ended_bucket_tasks, former_names, prices, restored_prices, credits,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
-    folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
+    folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters, closes,
     unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs, logs,
     deleted_logs
 }
@@ -426,6 +428,7 @@ impl Default for State {
             unbilled: Table::default(),
             outbox: Table::default(),
             settlements: Table::default(),
+            closes: Table::default(),
             tariffs: Table::default(),
             spending: Table::default(),
             budgets: Table::default(),

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod prices;
+mod settlement;
 
 use federation_core::{
     Command, Leader, RemoveAccount, RestorePlan, SetBudget, SetCosts, SetPeering, current_batch,

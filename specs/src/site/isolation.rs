@@ -43,6 +43,9 @@ crate::message! {
         4 => refuses_guest_sessions: bool,
         /// The default below [`crate::version::ClusterVersion::TENANT_SEPARATION`].
         400 => network: OrDefault<NetworkPolicy>,
+        /// The usage records of hosts get no names. Never below
+        /// [`crate::version::ClusterVersion::BILLING`].
+        1590 => withholds_names: bool,
     }
 
     /// New values of some settings of an [`IsolationPolicy`].
@@ -53,6 +56,7 @@ crate::message! {
         3 => guests: Option<GuestPolicy>,
         4 => refuses_guest_sessions: Option<bool>,
         400 => network: OrDefault<NetworkChange>,
+        1590 => withholds_names: Option<bool>,
     }
 
     /// A site's policy, and its effects.
@@ -128,6 +132,7 @@ impl IsolationPolicy {
         uids: UidRange::DEFAULT,
         guests: GuestPolicy::Any,
         refuses_guest_sessions: false,
+        withholds_names: false,
         network: OrDefault(NetworkPolicy::SHARED),
     };
 
@@ -136,6 +141,12 @@ impl IsolationPolicy {
     pub fn check(&self) -> Result<(), String> {
         self.uids.check()?;
         self.network.check()
+    }
+
+    /// The value of `--names-at-peers`.
+    #[must_use]
+    pub fn names_at_peers(&self) -> &'static str {
+        if self.withholds_names { "withhold" } else { "share" }
     }
 
     /// The value of `--guest-sessions`.
@@ -167,6 +178,7 @@ impl IsolationChange {
             refuses_guest_sessions: self
                 .refuses_guest_sessions
                 .unwrap_or(before.refuses_guest_sessions),
+            withholds_names: self.withholds_names.unwrap_or(before.withholds_names),
             network: OrDefault(self.network.onto(&before.network)),
         }
     }
@@ -179,6 +191,7 @@ impl From<IsolationPolicy> for IsolationChange {
             uids: Some(policy.uids),
             guests: Some(policy.guests),
             refuses_guest_sessions: policy.refuses_guest_sessions.then_some(true),
+            withholds_names: policy.withholds_names.then_some(true),
             network: OrDefault(policy.network.0.into()),
         }
     }

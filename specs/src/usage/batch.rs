@@ -1,9 +1,11 @@
 //! The messages by which a host and a home sign records, and the entries in which both store them.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::close::ClosingReport;
 use super::reading::{Consumption, Efficiency};
 use super::record::{TaggedRecord, UsageRecord};
 use crate::codec::Blob;
@@ -33,6 +35,8 @@ crate::message! {
         3 => running: Vec<GuestUsage>,
         /// The host answers `peer.batches`. False from earlier releases.
         340 => serves_batches: bool,
+        /// None below `ClusterVersion::BILLING`. Such a host also ignores the alias of a loan.
+        1590 => closing: Option<Box<ClosingReport>>,
     }
 
     /// What a running guest has consumed since its last record.

@@ -5,6 +5,7 @@
 mod batch;
 mod budget;
 mod calendar;
+mod close;
 mod goodput;
 mod price;
 mod reading;
@@ -13,6 +14,7 @@ mod record;
 pub use batch::*;
 pub use budget::*;
 pub use calendar::*;
+pub use close::*;
 pub use goodput::*;
 pub use price::*;
 pub use reading::*;

@@ -12,6 +12,8 @@ use crate::unit::MicroEuro;
 
 /// Microseconds in an hour, and millijoules in a kilowatt-hour.
 pub const MICROS_PER_HOUR: u64 = 3_600_000_000;
+/// Stands for a name that a home withholds from its host.
+pub const WITHHELD: &str = "withheld";
 
 crate::message! {
     /// An attempt, with the terms on which it was placed.
@@ -47,7 +49,7 @@ crate::message! {
         4 => millijoules: u64,
         /// The part of `millijoules` for which no counter was read.
         5 => estimated_millijoules: u64,
-        /// The time-weighted means over the period.
+        /// The means over the period.
         6 => rates: EnergyRates,
         /// As in [`Consumption`](super::Consumption), like the next field.
         7 => sampled_micros: u64,
@@ -79,6 +81,8 @@ crate::message! {
         1560 => price: Option<MicroEuro>,
         /// Present if the kind is [`UsageKind::Credit`].
         1561 => credit: Option<CreditAmount>,
+        /// Present if the home withholds the names from the host. It stands for the account there.
+        1590 => alias: Option<u32>,
     }
 
     /// A record as one site keeps it.
@@ -192,6 +196,16 @@ impl TaggedRecord {
 }
 
 impl UsageTags {
+    /// Replaces the names and removes the labels, if the tags have an alias.
+    pub fn withhold_names(&mut self) {
+        let Some(alias) = self.alias else { return };
+        let account = AccountId::new(&alloc::format!("{WITHHELD}-{alias}"));
+        self.account = account.expect("a word and a number are a valid name");
+        self.user = WITHHELD.into();
+        self.name = WITHHELD.into();
+        self.labels.clear();
+    }
+
     /// The account as reports show it.
     #[must_use]
     pub fn account_name(&self) -> String {

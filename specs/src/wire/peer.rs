@@ -302,6 +302,8 @@ crate::message! {
         130 => billing: Option<LoanBilling>,
         /// The values for `spec.secrets`. The host refuses the loan if one is missing.
         420 => secrets: Vec<super::secret::AttemptSecret>,
+        /// The host's usage records have this number in place of the job's names.
+        1590 => alias: Option<u32>,
     }
 
     /// The order for one loan.

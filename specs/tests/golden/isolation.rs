@@ -40,6 +40,7 @@ pub(crate) fn policy() -> IsolationPolicy {
         uids: UIDS,
         guests: GuestPolicy::Isolated,
         refuses_guest_sessions: true,
+        withholds_names: true,
         network: OrDefault(network::policy()),
     }
 }

@@ -124,6 +124,7 @@ fn guest_report() -> peer::GuestReport {
 
 fn loan_body() -> peer::LoanBody {
     peer::LoanBody {
+        alias: Some(70_001),
         slots: vec![loan_slot()],
         spec: PackedSpec::from(&*spec()),
         array_index: 4,

@@ -70,7 +70,13 @@ pub(crate) fn receipt() -> BatchReceipt {
 
 pub(crate) fn of_host() -> HostUsage {
     let batch = UsageBatch { receipt: receipt(), records: vec![record()] };
-    HostUsage { gpu_watts: 700, batch: Some(batch), running: vec![GUEST], serves_batches: true }
+    HostUsage {
+        gpu_watts: 700,
+        batch: Some(batch),
+        running: vec![GUEST],
+        serves_batches: true,
+        closing: Some(closing().into()),
+    }
 }
 
 fn record() -> UsageRecord {
@@ -101,6 +107,7 @@ fn record() -> UsageRecord {
 pub(crate) fn all() -> Vec<Sample> {
     let tags = UsageTags {
         is_purged: true,
+        alias: Some(70_001),
         account: "acme".parse().unwrap(),
         user: "ada".into(),
         name: "train".into(),
@@ -132,6 +139,9 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&BUDGET),
         sample(&BUDGET.used),
         sample(&HIGHEST_COST),
+        sample(&close()),
+        sample(&close().last_batches[0]),
+        sample(&closing()),
         sample(&dispute()),
         sample(&receipt()),
         sample(&of_host()),
@@ -223,6 +233,8 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
         sample(&signer()),
         sample(&StatementPage {
             signers: vec![signer()],
+            closes: vec![close()],
+            open_reason: Some("it has not ended".into()),
             authorities: vec![Blob(vec![1])],
             batches: vec![entry],
             awaited_peers: vec!["giga".parse().unwrap()],
@@ -230,6 +242,30 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
             missing: 1,
         }),
     ]
+}
+
+fn close() -> MonthClose {
+    MonthClose {
+        first: "berlin".parse().unwrap(),
+        second: "giga".parse().unwrap(),
+        months: PERIOD,
+        last_batches: vec![LastBatch {
+            month: Timestamp(1),
+            host: "giga".parse().unwrap(),
+            number: 2,
+        }],
+        first_signature: Blob(vec![3]),
+        second_signature: Blob(vec![4]),
+    }
+}
+
+fn closing() -> ClosingReport {
+    ClosingReport {
+        closed_until: Timestamp(1),
+        draft: Some(close()),
+        proposal: Some(close()),
+        signed: Some(close()),
+    }
 }
 
 fn signer() -> SiteCertificates {

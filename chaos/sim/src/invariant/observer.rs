@@ -357,6 +357,7 @@ impl World {
             | Command::RecordTariff(_)
             | Command::AnswerBatch(_)
             | Command::SettleBatch(_)
+            | Command::CloseMonths(_)
             | Command::RecoverUsage(_)
             | Command::DeleteRecovered(_)
             | Command::SetBudget(_)

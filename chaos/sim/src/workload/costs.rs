@@ -55,7 +55,7 @@ fn weights(rng: &mut Rng) -> Command {
         patience_max: Millis(rng.range(0, 5_000)),
         ..Weights::default()
     };
-    Command::SetWeights(SetWeights { weights })
+    Command::SetWeights(SetWeights { weights, at: None })
 }
 
 fn data_set(rng: &mut Rng) -> DataSet {

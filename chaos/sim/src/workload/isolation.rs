@@ -32,6 +32,7 @@ impl World {
             uids: Some(RANGES[0]),
             guests: Some(if is_strict { GuestPolicy::Isolated } else { GuestPolicy::Any }),
             refuses_guest_sessions: None,
+            withholds_names: None,
             network: Default::default(),
         };
         Some(Command::SetIsolation(SetIsolation { change }))

@@ -16,7 +16,7 @@ use crate::world::process::Process;
 pub(crate) fn work_rate(rng: &mut Rng) -> Command {
     let patience_max = Millis(rng.range(1_000, 6_000));
     let weights = Weights { work_rate_micro: 50_000_000, patience_max, ..Weights::default() };
-    Command::SetWeights(SetWeights { weights })
+    Command::SetWeights(SetWeights { weights, at: None })
 }
 
 /// Replaces many jobs by small ones that compete, and declares that most can resume.

@@ -95,6 +95,10 @@ pub(crate) struct IsolationArgs {
     /// Whether the users of peers may open shells and ports in their jobs here; initially `allow`
     #[arg(long, value_parser = ["allow", "refuse"], value_name = "POLICY")]
     guest_sessions: Option<String>,
+    /// Whether the usage records of peers get the accounts, users, names and labels of this site's
+    /// jobs; initially `share`
+    #[arg(long, value_parser = ["share", "withhold"], value_name = "POLICY")]
+    names_at_peers: Option<String>,
     /// Whether isolated jobs are kept from other accounts' jobs and from the site's networks;
     /// `separate` at a new site
     #[arg(long, value_parser = ["separate", "shared"], value_name = "POLICY")]
@@ -120,6 +124,7 @@ impl IsolationArgs {
             uids: self.uid_range,
             guests: self.guests,
             refuses_guest_sessions: self.guest_sessions.as_ref().map(|policy| policy == "refuse"),
+            withholds_names: self.names_at_peers.as_ref().map(|policy| policy == "withhold"),
             network: OrDefault(NetworkChange {
                 is_separate: self.job_networks.as_ref().map(|policy| policy == "separate"),
                 site_networks: self.site_networks.clone(),

@@ -103,6 +103,7 @@ fn default_isolation(trust: Trust) -> IsolationPolicy {
         uids: UidRange::DEFAULT,
         guests,
         refuses_guest_sessions: false,
+        withholds_names: false,
         network: OrDefault(NetworkPolicy { is_separate: true, ..NetworkPolicy::SHARED }),
     }
 }

@@ -25,7 +25,9 @@ pub(crate) async fn run(app: &App, command: UsageCommand) -> Outcome<()> {
         UsageCommand::Credit(command) => Box::pin(credit::run(app, command)).await,
         UsageCommand::Export(args) => export::run(app, args).await,
         UsageCommand::Statement(args) => statement::print(app, args).await,
-        UsageCommand::Verify { file, format } => statement::check(app, &file, app.output(format)),
+        UsageCommand::Verify { file, closed, format } => {
+            statement::check(app, &file, closed, app.output(format))
+        }
     }
 }
 
@@ -47,6 +49,9 @@ pub(crate) enum UsageCommand {
     Verify {
         /// The statement; `-` reads stdin
         file: PathBuf,
+        /// Fail unless both sites have closed the month, which proves that no record is missing
+        #[arg(long)]
+        closed: bool,
         #[command(flatten)]
         format: FormatArgs,
     },

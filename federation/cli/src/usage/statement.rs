@@ -7,7 +7,7 @@ use fabric_quic::crypto::Crypto;
 use fabric_quic::trust::site_key::SiteKey;
 use federation_client::documents::to_json;
 use federation_client::documents::usage::six_decimals;
-use federation_client::statement::{self, StatementTotals, fingerprint};
+use federation_client::statement::{self, CloseStatus, StatementTotals, fingerprint};
 use serde_json::{Value, json};
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -44,10 +44,14 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
     let mut client = query::connect(app).await?;
     let mut query = StatementQuery { peer: args.peer, month: args.month, cursor: None };
     let mut batches = Vec::new();
+    let mut closes = Vec::new();
+    let mut open_reason = None;
     let mut missing = query::MissingUsage::default();
     let signers = loop {
         let mut page = client.call(rpc::UsageStatement, &query).await?;
         batches.append(&mut page.batches);
+        closes.append(&mut page.closes);
+        open_reason = open_reason.or(page.open_reason.take());
         missing.add_page(page.missing, &page.awaited_peers);
         query.cursor = page.cursor;
         if query.cursor.is_none() {
@@ -60,7 +64,8 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
         return Err(Failure::internal("the answer lacks a site's key"));
     };
     let peer = select_peer(crypto, namesakes, args.peer_key.as_deref())?;
-    let written = statement::write(crypto, [own.as_slice(), peer].concat(), args.month, batches);
+    let written =
+        statement::write(crypto, [own.as_slice(), peer].concat(), args.month, batches, &closes);
     if written.foreign_batches > 0 {
         note(&format!("note: the records of another site named {} are left out", query.peer));
         for key in namesakes.iter().filter_map(|keys| keys.last()).filter(|it| !peer.contains(it)) {
@@ -72,6 +77,21 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
     if written.gaps > 0 {
         return Err(Failure::internal("the statement is incomplete: an earlier batch is missing")
             .with_hint(format!("ask the owner of {} for its statement", query.peer)));
+    }
+    match written.close {
+        CloseStatus::Closed => {}
+        CloseStatus::Open => {
+            // The reason concerns the latest site of the peer's name.
+            let reason = open_reason.filter(|_| namesakes[0] == peer);
+            let reason = reason.map(|it| format!(": {it}")).unwrap_or_default();
+            note(&format!("note: the month is not closed{reason}"));
+        }
+        CloseStatus::Mismatched => {
+            let message =
+                "the month's close is left out, because it covers other batches than this site has";
+            return Err(Failure::internal(message)
+                .with_hint(format!("ask the owner of {} for its statement", query.peer)));
+        }
     }
     Ok(())
 }
@@ -105,16 +125,27 @@ fn select_peer<'a>(
         .with_hint(format!("the known keys are {}", known.join(", "))))
 }
 
-pub(super) fn check(app: &App, file: &Path, output: Output) -> Outcome<()> {
+pub(super) fn check(app: &App, file: &Path, needs_close: bool, output: Output) -> Outcome<()> {
     let crypto = &app.env().crypto;
     let verified = input_file::read_text(file, STATEMENT_BYTES_MAX)
         .map_err(|failure| failure.message().to_owned())
         .and_then(|text| statement::verify(crypto, &text))
+        .and_then(|verified| {
+            if needs_close && !verified.is_closed {
+                return Err("it has no close, so it may lack records".to_owned());
+            }
+            Ok(verified)
+        })
         .map_err(|why| {
             note(&format!("{} does not verify: {why}", input_file::name(file)));
             Failure::Exit(1)
         })?;
-    let mut details = vec![("Month", verified.month.clone())];
+    let closed = if verified.is_closed {
+        "yes, the statement is complete"
+    } else {
+        "no, the statement may lack records"
+    };
+    let mut details = vec![("Month", verified.month.clone()), ("Closed", closed.to_owned())];
     let mut sites = Vec::new();
     for (site, lent) in verified.sites.iter().zip(&verified.lent) {
         let keys = verified.keys.iter().filter(|key| key.site == *site);
@@ -132,15 +163,21 @@ pub(super) fn check(app: &App, file: &Path, output: Output) -> Outcome<()> {
         details.push(("  Lent", describe(lent)));
     }
     if output.format() == Format::Json {
-        let body = json!({"month": verified.month, "sites": sites, "sha256": verified.sha256});
+        let body = json!({
+            "month": verified.month,
+            "closed": verified.is_closed,
+            "sites": sites,
+            "sha256": verified.sha256,
+        });
         return output.document("VerifiedStatement", body);
     }
     details.push(("Digest", verified.sha256));
     output::pairs(&details)?;
-    note(
-        "the signatures are valid; compare the fingerprints with `federation site show SITE`, \
-         and the digest with that of the other owner",
-    );
+    let advice =
+        "the signatures are valid; compare the fingerprints with `federation site show SITE`";
+    let more =
+        if verified.is_closed { "" } else { ", and the digest with that of the other owner" };
+    note(&format!("{advice}{more}"));
     Ok(())
 }
 

@@ -1,29 +1,14 @@
-//! The lines of a statement, and the texts that the two sites sign.
+//! The line of a record, and the texts that the two sites sign.
 
 use fabric_quic::crypto::Crypto;
 use fabric_quic::trust::site_key::SiteKey;
 use serde::{Deserialize, Serialize};
+use specs::unit::Timestamp;
 use specs::usage::{BatchReceipt, BilledAttempt, MICROS_PER_HOUR, TimeSpan, UsageRecord, scale};
 
 use crate::display::{decimal, moment};
 
 pub(super) const FORMAT: u32 = 1;
-
-/// A line other than a record. Serde writes the fields in this order.
-#[derive(Serialize, Deserialize)]
-#[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
-pub(super) enum FrameLine {
-    Statement { format: u32, month: String, keys: Vec<KeyText> },
-    Signatures(SignedBatch),
-    End { records: u64, sha256: String },
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct KeyText {
-    pub(super) site: String,
-    pub(super) key: String,
-}
 
 /// A batch as the sites sign it.
 #[derive(Serialize, Deserialize)]
@@ -93,7 +78,7 @@ impl SignedBatch {
     }
 }
 
-fn signer(
+pub(super) fn signer(
     crypto: &Crypto,
     keys: &[SiteKey],
     site: &str,
@@ -112,7 +97,8 @@ pub fn fingerprint(crypto: &Crypto, key: &SiteKey) -> String {
 
 /// Such as `2026-12`.
 pub fn month_text(month: TimeSpan) -> String {
-    format!("{:.7}", moment(month.start))
+    // The first moment of 1970 has no text.
+    format!("{:.7}", moment(month.start.max(Timestamp(1))))
 }
 
 pub(super) fn digest(crypto: &Crypto, text: &str) -> String {
@@ -148,16 +134,15 @@ pub(super) fn record_line(record: &UsageRecord) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use specs::id::{Epoch, JobId};
-    use specs::unit::{MicroEuro, Millis, Timestamp};
+    use specs::unit::{MicroEuro, Millis};
     use specs::usage::{Efficiency, EnergyRates};
 
     use super::*;
 
-    #[test]
-    fn line_of_a_record_never_changes() {
-        let record = UsageRecord {
+    pub(crate) fn record() -> UsageRecord {
+        UsageRecord {
             attempt: BilledAttempt {
                 home: "berlin".parse().unwrap(),
                 host: "giga".parse().unwrap(),
@@ -178,7 +163,12 @@ mod tests {
             is_last: true,
             unused_micros: 1,
             lost_micros: 2,
-        };
+        }
+    }
+
+    #[test]
+    fn line_of_a_record_never_changes() {
+        let record = record();
         let line = concat!(
             r#"{"kind":"record","host":"giga","home":"berlin","#,
             r#""job":"job_00000000000000000000000000000007","attempt":2,"#,

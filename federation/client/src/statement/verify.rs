@@ -1,13 +1,13 @@
 //! Verifies a statement with the keys in its first line.
 
-use std::collections::BTreeSet;
-
 use fabric_quic::crypto::Crypto;
 use fabric_quic::trust::site_key::SiteKey;
 use serde::{Deserialize, Serialize};
 use specs::id::SiteId;
 
-use super::signed_text::{FORMAT, FrameLine, KeyText, SignedBatch, digest};
+use super::close::{BatchChains, SignedClose};
+use super::frame::{CLOSED_FORMAT, FrameLine, KeyText};
+use super::signed_text::{FORMAT, SignedBatch, digest};
 
 const RECORD_START: &str = r#"{"kind":"record","#;
 
@@ -21,6 +21,8 @@ pub struct VerifiedStatement {
     pub lent: [StatementTotals; 2],
     /// The digest of all lines but the last.
     pub sha256: String,
+    /// Both sites have signed that the month has no other records.
+    pub is_closed: bool,
 }
 
 /// The figures of a record, or their sums.
@@ -39,8 +41,8 @@ pub struct StatementTotals {
 struct StatementReader<'a> {
     crypto: &'a Crypto,
     statement: VerifiedStatement,
-    /// The numbers of the batches so far, for each host.
-    batches: [BTreeSet<u64>; 2],
+    batches: BatchChains,
+    has_close: bool,
     /// The records since the last signatures.
     unsigned: Vec<&'a str>,
 }
@@ -55,14 +57,22 @@ pub fn verify(crypto: &Crypto, text: &str) -> Result<VerifiedStatement, String> 
     let Ok(FrameLine::End { records, sha256 }) = serde_json::from_str(lines[last]) else {
         return Err(format!("line {}: the statement's last line is missing", last + 1));
     };
-    let mut reader =
-        StatementReader { crypto, statement, batches: Default::default(), unsigned: Vec::new() };
+    let mut reader = StatementReader {
+        crypto,
+        statement,
+        batches: BatchChains::default(),
+        has_close: false,
+        unsigned: Vec::new(),
+    };
     for (number, line) in (2..).zip(&lines[1..last]) {
         reader.read(line).map_err(|why| format!("line {number}: {why}"))?;
     }
-    let StatementReader { statement, unsigned, .. } = reader;
+    let StatementReader { statement, unsigned, has_close, .. } = reader;
     if !unsigned.is_empty() {
         return Err(format!("line {last}: the record has no signatures"));
+    }
+    if statement.is_closed && !has_close {
+        return Err(format!("line {}: the month's close was removed", last + 1));
     }
     let found: u64 = statement.lent.iter().map(|totals| totals.records).sum();
     if found != records || digest(crypto, &(lines[..last].join("\n") + "\n")) != sha256 {
@@ -72,7 +82,8 @@ pub fn verify(crypto: &Crypto, text: &str) -> Result<VerifiedStatement, String> 
 }
 
 fn read_header(line: &str) -> Result<VerifiedStatement, &'static str> {
-    let Ok(FrameLine::Statement { format: FORMAT, month, keys }) = serde_json::from_str(line)
+    let Ok(FrameLine::Statement { format: format @ (FORMAT | CLOSED_FORMAT), month, keys }) =
+        serde_json::from_str(line)
     else {
         return Err("it is not the first line of a statement that this release can read");
     };
@@ -88,19 +99,39 @@ fn read_header(line: &str) -> Result<VerifiedStatement, &'static str> {
         keys,
         lent: Default::default(),
         sha256: String::new(),
+        is_closed: format == CLOSED_FORMAT,
     })
 }
 
 impl<'a> StatementReader<'a> {
     fn read(&mut self, line: &'a str) -> Result<(), &'static str> {
+        if self.has_close {
+            return Err("it follows the month's close");
+        }
         if line.starts_with(RECORD_START) {
             self.unsigned.push(line);
             return Ok(());
         }
-        let Ok(FrameLine::Signatures(batch)) = serde_json::from_str(line) else {
-            return Err("it was changed or inserted");
-        };
-        self.read_batch(&batch)
+        match serde_json::from_str(line) {
+            Ok(FrameLine::Signatures(batch)) => self.read_batch(&batch),
+            Ok(FrameLine::Close(close)) if self.statement.is_closed => self.read_close(&close),
+            Ok(_) | Err(_) => Err("it was changed or inserted"),
+        }
+    }
+
+    fn read_close(&mut self, close: &SignedClose) -> Result<(), &'static str> {
+        let VerifiedStatement { month, keys, .. } = &self.statement;
+        if !close.has_month(month) || close.signers(self.crypto, keys).is_none() {
+            return Err("the close is not that of both sites for this month");
+        }
+        let covered = close
+            .batches(month, &self.batches)
+            .ok_or("a batch of records that the close names is missing")?;
+        if covered.len() != self.batches.count() {
+            return Err("a batch before it is not part of the closed month");
+        }
+        self.has_close = true;
+        Ok(())
     }
 
     fn read_batch(&mut self, batch: &SignedBatch) -> Result<(), &'static str> {
@@ -117,10 +148,10 @@ impl<'a> StatementReader<'a> {
             return Err("a record before these signatures was changed, added or removed");
         }
         let host = usize::from(batch.host == sites[1].as_str());
-        if batch.previous != 0 && !self.batches[host].contains(&batch.previous) {
+        if self.batches.lacks_previous(batch) {
             return Err("an earlier batch of records is missing");
         }
-        if !self.batches[host].insert(batch.batch) {
+        if !self.batches.insert(batch) {
             return Err("the batch is repeated");
         }
         for line in self.unsigned.drain(..) {

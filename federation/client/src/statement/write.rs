@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use fabric_quic::crypto::Crypto;
 use fabric_quic::trust::site_key::SiteKey;
-use specs::usage::{RecordStatus, TimeSpan, UsageEntry};
+use specs::usage::{MonthClose, RecordStatus, TaggedRecord, TimeSpan, UsageEntry};
 
-use super::signed_text::{
-    FORMAT, FrameLine, KeyText, SignedBatch, digest, month_text, record_line,
-};
+use super::close::{BatchChains, BatchName, SignedClose};
+use super::frame::{CLOSED_FORMAT, FrameLine, KeyText};
+use super::signed_text::{FORMAT, SignedBatch, digest, month_text, record_line};
 
 pub struct WrittenStatement {
     pub text: String,
@@ -16,65 +16,111 @@ pub struct WrittenStatement {
     pub foreign_batches: usize,
     /// The batches whose predecessor is missing. The statement does not verify with any.
     pub gaps: usize,
+    pub close: CloseStatus,
 }
 
-/// `keys` has all keys of both sites, the oldest of each site first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CloseStatus {
+    Open,
+    Closed,
+    /// The close is left out, because it covers other batches than the given ones.
+    Mismatched,
+}
+
+/// A batch that both sites have signed.
+struct CheckedBatch {
+    signed: SignedBatch,
+    /// Positions in the list of keys.
+    signers: [usize; 2],
+    /// Without the disputed ones.
+    records: Vec<TaggedRecord>,
+}
+
+/// `keys` has all keys of both sites, the oldest of each site first. Of the month's `closes`, the
+/// first with their signatures counts.
 pub fn write(
     crypto: &Crypto,
     mut keys: Vec<SiteKey>,
     month: TimeSpan,
-    mut batches: Vec<UsageEntry>,
+    entries: Vec<UsageEntry>,
+    closes: &[MonthClose],
 ) -> WrittenStatement {
     keys.sort_by(|one, other| one.site.cmp(&other.site));
-    batches.sort_by_cached_key(|entry| {
-        let host = entry.records.first().map(|it| it.record.attempt.host.clone());
-        (host, entry.receipt.as_ref().map(|receipt| receipt.number))
-    });
+    let count = entries.len();
+    let mut batches: Vec<_> =
+        entries.into_iter().filter_map(|it| check(crypto, &keys, it)).collect();
+    let foreign_batches = count - batches.len();
+    batches.sort_by_cached_key(CheckedBatch::name);
+    batches.dedup_by_key(|batch| batch.name());
+    let mut close =
+        closes.iter().map(SignedClose::new).find(|it| it.signers(crypto, &keys).is_some());
+    let mut status = if close.is_some() { CloseStatus::Closed } else { CloseStatus::Open };
+    if close.take_if(|close| !retain_covered(&mut batches, close, month)).is_some() {
+        status = CloseStatus::Mismatched;
+    }
     let mut text = String::new();
     let mut used = BTreeSet::new();
     let mut records = 0;
-    let mut foreign_batches = 0;
-    let mut written = BTreeSet::new();
+    let mut written = BatchChains::default();
     let mut gaps = 0;
-    for entry in batches {
-        let all = entry.records.iter().map(|it| &it.record);
-        let signed = entry.receipt.and_then(|receipt| SignedBatch::new(crypto, &receipt, all));
-        let signers = signed.as_ref().and_then(|it| it.signers(crypto, &keys));
-        let Some((signed, signers)) = signed.zip(signers) else {
-            foreign_batches += 1;
-            continue;
-        };
-        if !written.insert((signed.host.clone(), signed.batch)) {
-            continue;
-        }
-        used.extend(signers);
-        let has_previous = written.contains(&(signed.host.clone(), signed.previous));
-        gaps += usize::from(signed.previous != 0 && !has_previous);
-        for tagged in entry.records.iter().filter(|it| it.status == RecordStatus::Countersigned) {
+    for batch in batches {
+        used.extend(batch.signers);
+        gaps += usize::from(written.lacks_previous(&batch.signed));
+        written.insert(&batch.signed);
+        for tagged in &batch.records {
             text += &(record_line(&tagged.record) + "\n");
             records += 1;
         }
-        text += &line_of(&FrameLine::Signatures(signed));
+        text += &line_of(&FrameLine::Signatures(batch.signed));
     }
-    text.insert_str(0, &header(month, &keys, &used));
+    let format = if close.is_some() { CLOSED_FORMAT } else { FORMAT };
+    if let Some(close) = close {
+        used.extend(close.signers(crypto, &keys).into_iter().flatten());
+        text += &line_of(&FrameLine::Close(close));
+    }
+    text.insert_str(0, &header(format, month, &keys, &used));
     text += &line_of(&FrameLine::End { records, sha256: digest(crypto, &text) });
-    WrittenStatement { text, foreign_batches, gaps }
+    WrittenStatement { text, foreign_batches, gaps, close: status }
+}
+
+impl CheckedBatch {
+    fn name(&self) -> BatchName {
+        (self.signed.host.clone(), self.signed.batch)
+    }
+}
+
+fn check(crypto: &Crypto, keys: &[SiteKey], entry: UsageEntry) -> Option<CheckedBatch> {
+    let UsageEntry { mut records, receipt, .. } = entry;
+    let signed = SignedBatch::new(crypto, &receipt?, records.iter().map(|it| &it.record))?;
+    records.retain(|it| it.status == RecordStatus::Countersigned);
+    Some(CheckedBatch { signers: signed.signers(crypto, keys)?, signed, records })
+}
+
+/// Removes the batches that came after the close, which have only disputed records. Returns false,
+/// and removes none, if the others are not exactly those of the close.
+fn retain_covered(batches: &mut Vec<CheckedBatch>, close: &SignedClose, month: TimeSpan) -> bool {
+    let mut chains = BatchChains::default();
+    for batch in batches.iter() {
+        chains.insert(&batch.signed);
+    }
+    let Some(covered) = close.batches(&month_text(month), &chains) else { return false };
+    if batches.iter().any(|it| !it.records.is_empty() && !covered.contains(&it.name())) {
+        return false;
+    }
+    batches.retain(|it| covered.contains(&it.name()));
+    true
 }
 
 /// The first line names only keys that have signed, so a later rotation does not change a statement.
-/// A statement without batches names the current keys.
-fn header(month: TimeSpan, keys: &[SiteKey], used: &BTreeSet<usize>) -> String {
+/// A statement without signatures names the current keys.
+fn header(format: u32, month: TimeSpan, keys: &[SiteKey], used: &BTreeSet<usize>) -> String {
     let mut named: Vec<&SiteKey> = used.iter().map(|position| &keys[*position]).collect();
     if named.is_empty() {
         named.extend(keys.chunk_by(|one, other| one.site == other.site).filter_map(<[_]>::last));
     }
     let texts =
         named.iter().map(|key| KeyText { site: key.site.to_string(), key: hex::encode(&key.der) });
-    line_of(&FrameLine::Statement {
-        format: FORMAT,
-        month: month_text(month),
-        keys: texts.collect(),
-    })
+    line_of(&FrameLine::Statement { format, month: month_text(month), keys: texts.collect() })
 }
 
 fn line_of(line: &FrameLine) -> String {

@@ -30,7 +30,9 @@ pub(crate) async fn set_weights(
     request: &ClientRequest,
     SetWeightsRequest { weights }: SetWeightsRequest,
 ) -> Result<Empty, Fault> {
-    propose(shared, request, Command::SetWeights(SetWeights { weights })).await
+    let version = shared.confirm().await?.version;
+    let at = (version >= ClusterVersion::BILLING).then(|| shared.env.clock.wall());
+    propose(shared, request, Command::SetWeights(SetWeights { weights, at })).await
 }
 
 pub(crate) async fn set_data(

@@ -1,6 +1,8 @@
 //! Answers the pages of usage reports, exports and statements.
 
-use federation_core::{UsageSelection, awaited_peers, job_goodput, lacks_batches};
+use federation_core::{
+    UsageSelection, awaited_peers, closes_of, job_goodput, lacks_batches, open_reason,
+};
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::usage::{DAY, Goodput, TaggedRecord, TimeSpan};
@@ -121,7 +123,12 @@ pub(crate) async fn statement(
     signers.extend(earlier_certificates(&state, &peer));
     let page = batches::read(shared, &state, &peer, month, cursor).await?;
     let is_awaited = cursor.is_none() && lacks_batches(&state, &peer, month);
+    // A later page could have a close whose batches are beyond the cursor's end.
+    let is_first = cursor.is_none();
     Ok(StatementPage {
+        closes: if is_first { closes_of(&state, &peer, month.start) } else { Vec::new() },
+        open_reason: open_reason(&state, &peer, month, shared.env.clock.wall())
+            .filter(|_| is_first),
         authorities,
         signers: signers
             .into_iter()

@@ -74,6 +74,9 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetCosts) -> Re
     signals.pue = request.pue.map(|value| figure(value, command)).or(signals.pue);
     signals.carbon = request.carbon.map(|value| figure(value, command)).or(signals.carbon);
     signals.water = request.water.map(|value| figure(value, command)).or(signals.water);
+    if request.clear || !request.prices.is_empty() {
+        super::metering::startup::bill_all(state, fx);
+    }
     signals.revision = state.revision;
     let is_empty = signals == SiteCosts { revision: state.revision, ..SiteCosts::default() };
     state.agreed.signals = (!is_empty).then(|| Arc::new(signals));
@@ -111,6 +114,9 @@ pub(crate) fn set_weights(state: &mut State, fx: &mut Effects, command: &SetWeig
     let refusal = bounds.into_iter().find_map(|(what, value, max)| outside(what, value, 0, max));
     if let Some(refusal) = refusal {
         return refusal;
+    }
+    if let Some(at) = command.at {
+        super::metering::tariffs::change_own_watts(state, gpu_watts, at);
     }
     let is_usual = command.weights == Weights::default_at(state.version);
     state.agreed.weights = (!is_usual).then(|| Arc::new(command.weights.clone()));
@@ -214,7 +220,7 @@ mod tests {
     fn costs_are_ignored_below_their_version() {
         let mut state = State::default();
         assert!(matches!(submit(&mut state, request(), 1), Reply::NoOp(_)));
-        let set = SetWeights { weights: Weights::default() };
+        let set = SetWeights { weights: Weights::default(), at: None };
         assert!(matches!(apply(&mut state, &Command::SetWeights(set)).0, Reply::NoOp(_)));
         assert_eq!(state.signals, None);
     }
@@ -296,7 +302,7 @@ mod tests {
         let weights = Weights { wait: MicroEuro(5), ..Weights::default_at(ClusterVersion::STORES) };
         let kept: [(Command, &[u8]); 5] = [
             (Command::SetCosts(signals), &[0x82, 0x05, 7, 0x0a, 3, 0x18, 0xcc, 0x08, 0x10, 7]),
-            (Command::SetWeights(SetWeights { weights }), WEIGHTS),
+            (Command::SetWeights(SetWeights { weights, at: None }), WEIGHTS),
             (
                 Command::SetDataSet(SetDataSet { name: name.clone(), set }),
                 &[0x92, 0x05, 9, 0x0a, 1, b'a', 0x12, 4, 0x08, 1, 0x10, 1],

@@ -44,6 +44,10 @@ impl Command {
             Self::AddUser(it) if it.unix_name.is_some() => ClusterVersion::TENANTS,
             Self::UpdateUser(it) if it.change.unix_name.is_some() => ClusterVersion::TENANTS,
             Self::IssueToken(it) if it.kind == TokenKind::EnrolEngine => ClusterVersion::ENGINES,
+            Self::SetWeights(it) if it.at.is_some() => ClusterVersion::BILLING,
+            Self::SetIsolation(it) if it.change.withholds_names.is_some() => {
+                ClusterVersion::BILLING
+            }
             Self::SetIsolation(it) if !it.change.network.is_empty() => {
                 ClusterVersion::TENANT_SEPARATION
             }
@@ -201,6 +205,7 @@ impl Command {
             | Self::SetBudget(_)
             | Self::SetSpentBudgets(_) => ClusterVersion::USAGE,
             Self::MarkBudget(_) => ClusterVersion::BILLING,
+            Self::CloseMonths(_) => ClusterVersion::BILLING,
             Self::RecoverUsage(_) | Self::DeleteRecovered(_) => ClusterVersion::COPIES,
             Self::RecordRefusals(_)
             | Self::AddUser(_)
@@ -263,6 +268,7 @@ pub(crate) fn set(state: &mut State, command: &SetVersion) -> Reply {
     }
     if command.version == ClusterVersion::BILLING {
         metering::reservations::handle_upgrade(state);
+        metering::closes::handle_upgrade(state);
     }
     if command.version == ClusterVersion::COPIES {
         metering::restored::handle_upgrade(state);

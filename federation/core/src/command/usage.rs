@@ -5,7 +5,9 @@ use alloc::vec::Vec;
 use specs::id::{AccountId, SiteId};
 use specs::signals::SiteCosts;
 use specs::unit::Timestamp;
-use specs::usage::{BatchReceipt, Budget, BudgetChange, TaggedRecord, UsageBatch, UsageEntry};
+use specs::usage::{
+    BatchReceipt, Budget, BudgetChange, MonthClose, TaggedRecord, UsageBatch, UsageEntry,
+};
 use specs::wire::client::{CreditRequest, TenantPrice};
 
 use crate::state::restore::FetchStage;
@@ -43,6 +45,14 @@ specs::message! {
         1 => home: SiteId,
         2 => receipt: BatchReceipt,
         3 => at: Timestamp,
+    }
+
+    /// Since `ClusterVersion::BILLING`.
+    pub struct CloseMonths {
+        1 => peer: SiteId,
+        2 => close: MonthClose,
+        /// Present if this site signs it now. The shell adds that signature.
+        3 => countersigned_at: Option<Timestamp>,
     }
 
     /// Stores what a restored site has fetched from a peer. Since `ClusterVersion::COPIES`.

@@ -9,8 +9,8 @@ use specs::id::{Epoch, JobId, NodeId, Revision, SiteId};
 use specs::signals::Price;
 use specs::unit::{Millis, Timestamp};
 use specs::usage::{
-    BatchReceipt, BilledAttempt, Consumption, EnergyRates, MeterReading, Spending, TimeSpan,
-    UsageDispute, UsageEntry, UsageTags,
+    BatchReceipt, BilledAttempt, Consumption, EnergyRates, LastBatch, MeterReading, MonthClose,
+    Spending, TimeSpan, UsageDispute, UsageEntry, UsageTags,
 };
 
 use super::access::ChainHash;
@@ -134,6 +134,18 @@ specs::message! {
         /// As a home: the answer to the last batch.
         3 => receipt: Option<BatchReceipt>,
         4 => disputes: Vec<UsageDispute>,
+        /// No earlier record is countersigned. Absent below `ClusterVersion::BILLING`, like the
+        /// next field.
+        1590 => closed_until: Timestamp,
+        /// Of both directions, for the months that are not closed.
+        1591 => unclosed: Vec<LastBatch>,
+    }
+
+    /// The closes with all sites that have had one name.
+    #[derive(Default)]
+    pub struct PeerCloses {
+        /// In the order in which they were stored.
+        1 => all: Vec<MonthClose>,
     }
 
     /// What a site charges.
@@ -152,6 +164,9 @@ specs::message! {
         2 => rates: EnergyRates,
         /// In millionths.
         3 => pue: u64,
+        /// The estimate of power, if it has changed since. Invariant: the last step has none.
+        /// Absent below `ClusterVersion::BILLING`.
+        1590 => former_watts: Option<u32>,
     }
 
     /// The final records of an account and its subaccounts.

@@ -240,6 +240,7 @@ tables! {
     1560 => prices: Plain,
     1561 => restored_prices: Plain,
     1562 => credits: Plain,
+    1590 => closes: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

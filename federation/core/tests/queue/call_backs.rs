@@ -123,7 +123,7 @@ fn a_silent_host_gets_no_call_back_and_blocks_no_gpu() {
 fn a_work_rate_defers_a_job_with_much_service() {
     let (mut berlin, mut giga) = spilled(movable());
     let weights = Weights { work_rate_micro: 6_000_000, ..Weights::default() };
-    berlin.apply(Command::SetWeights(SetWeights { weights }));
+    berlin.apply(Command::SetWeights(SetWeights { weights, at: None }));
     exchange(&mut berlin, &mut giga);
     giga.end_guest(2, saved(&giga));
     exchange(&mut berlin, &mut giga);

@@ -48,7 +48,7 @@ impl Site {
     }
 
     fn set_weights(&mut self, weights: Weights) {
-        assert_eq!(self.apply(Command::SetWeights(SetWeights { weights })), Reply::Done);
+        assert_eq!(self.apply(Command::SetWeights(SetWeights { weights, at: None })), Reply::Done);
     }
 
     /// The site of the job's loan; none if it has none.

@@ -200,7 +200,7 @@ impl Site {
     }
 
     pub(super) fn set_weights(&mut self, weights: Weights) -> Result<(), SimulateError> {
-        self.apply(0, &Command::SetWeights(SetWeights { weights })).map(|_| ())
+        self.apply(0, &Command::SetWeights(SetWeights { weights, at: None })).map(|_| ())
     }
 
     pub(super) fn submit(

@@ -6,7 +6,9 @@ use alloc::vec::Vec;
 use crate::codec::Blob;
 use crate::id::{AccountId, SiteId};
 use crate::unit::Timestamp;
-use crate::usage::{Efficiency, Goodput, TaggedRecord, TimeSpan, UsageEntry, UsageTotals};
+use crate::usage::{
+    Efficiency, Goodput, MonthClose, TaggedRecord, TimeSpan, UsageEntry, UsageTotals,
+};
 
 crate::message! {
     /// The entries of the usage journal that remain to be read. The first page fixes `last` and has
@@ -86,6 +88,10 @@ crate::message! {
         /// This site, the peer, and then earlier sites of the peer's name. Empty from earlier
         /// releases.
         1420 => signers: Vec<SiteCertificates>,
+        /// On the first page: the month's close with each site that has had the peer's name.
+        1590 => closes: Vec<MonthClose>,
+        /// On the first page: why the month is not closed with the current peer.
+        1591 => open_reason: Option<String>,
     }
 
     pub struct SiteCertificates {

@@ -11,11 +11,12 @@ use specs::usage::{
     UsageRecord, UsageTags,
 };
 
-use super::journal;
+use super::{closes, journal};
 use crate::apply::effect::Effects;
 use crate::apply::usage::{self, ExtraUsage};
 use crate::command::{AnswerBatch, Reply, SettleBatch};
 use crate::rules::metering::batches::{is_new, outbox_for};
+use crate::rules::metering::closes::closed_until;
 use crate::state::State;
 use crate::state::metering::{LoanKey, OutboxKey, UnbilledLoan};
 
@@ -86,7 +87,9 @@ pub(crate) fn answer(state: &mut State, fx: &mut Effects, command: &AnswerBatch)
     let AnswerBatch { host, batch, at } = command;
     let disputes = &batch.receipt.disputes;
     let has_loans = (0..).zip(&batch.records).all(|(position, record)| {
-        disputes.contains_key(&position) || state.unbilled.contains(&LoanKey::of(&record.attempt))
+        let is_open = record.period.start >= closed_until(state, host);
+        disputes.contains_key(&position)
+            || (is_open && state.unbilled.contains(&LoanKey::of(&record.attempt)))
     });
     if !is_new(state, host, batch) || !has_loans || !state.peers.contains(host) {
         return Reply::NoOp("the batch is answered, or its loans were closed");
@@ -172,6 +175,9 @@ pub(super) fn store(
     if let Some(settlement) = state.agreed.settlements.get_mut(peer) {
         settlement.disputes.extend(disputes);
         settlement.disputes.drain(..settlement.disputes.len().saturating_sub(DISPUTES_MAX));
+    }
+    if let Some(first) = records.first() {
+        closes::note_batch(state, peer, &first.record, receipt);
     }
     journal::append(state, fx, records, Some(receipt.clone()));
 }

@@ -118,6 +118,7 @@ fn credit_record(
         labels: [("credit".into(), key.id.to_string())].into(),
         admitted_in: state.revision,
         is_purged: false,
+        alias: None,
         kind: Some(UsageKind::Credit),
         price: None,
         credit: Some(amount),

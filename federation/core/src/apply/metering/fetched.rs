@@ -78,12 +78,19 @@ fn own_tags(state: &State, tagged: &TaggedRecord) -> Option<Arc<UsageTags>> {
 /// The tags of the job, or the host's if the backup lacks the job.
 fn job_tags(state: &State, tagged: &TaggedRecord) -> Option<Arc<UsageTags>> {
     if let Some(job) = state.jobs.get(&tagged.record.attempt.job) {
-        return Some(attempts::tags(&job.spec(), &job.submitter, job.order));
+        let mut tags = attempts::tags(&job.spec(), &job.submitter, job.order);
+        Arc::make_mut(&mut tags).alias = tagged.tags.as_ref().and_then(|it| it.alias);
+        return Some(tags);
     }
     // Any purge of the account hides the records of a job that may be older than the backup.
     let restore = state.last_restore.filter(|it| it.newest_job < Some(tagged.record.attempt.job));
     let admitted_in = restore.map_or(Revision(0), |it| it.revision);
-    let tags = tagged.tags.as_deref()?.clone();
+    let mut tags = tagged.tags.as_deref()?.clone();
+    if let Some(alias) = tags.alias.filter(|alias| *alias != 0)
+        && let Some((account, _)) = state.identities.iter().find(|(_, it)| it.uid == alias)
+    {
+        tags.account.clone_from(account);
+    }
     Some(Arc::new(UsageTags { admitted_in, is_purged: false, kind: None, ..tags }))
 }
 

@@ -1,10 +1,13 @@
 //! At the host: meters each lease with GPUs, and makes a record of each complete day.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{LeaseId, Revision};
 use specs::unit::{Millis, Timestamp};
-use specs::usage::{BilledAttempt, Consumption, RecordStatus, TaggedRecord, TimeSpan, UsageRecord};
+use specs::usage::{
+    BilledAttempt, Consumption, RecordStatus, TaggedRecord, TimeSpan, UsageRecord, UsageTags,
+};
 use specs::version::ClusterVersion;
 use specs::wire::agent::Outcome;
 use specs::wire::peer::LoanBody;
@@ -12,7 +15,7 @@ use specs::wire::peer::LoanBody;
 use super::{batches, journal};
 use crate::apply::effect::Effects;
 use crate::command::RecordParts;
-use crate::rules::metering::{attempts, prices, tariffs};
+use crate::rules::metering::{attempts, closes, prices, tariffs};
 use crate::rules::{goodput, held_gpus};
 use crate::state::metering::{Meter, MeteredDay, MeteredPart};
 use crate::state::{AllocationMeter, Job, Lease, State};
@@ -60,9 +63,7 @@ pub(super) fn new_meter(
     };
     let tags = match state.jobs.get(&lease.job).filter(|_| lease.home == *host) {
         Some(job) => attempts::tags(&lease.spec, &job.submitter, job.order),
-        None => {
-            attempts::tags(&lease.spec, loan.map_or(UNKNOWN_USER, |it| &it.submitter), Revision(0))
-        }
+        None => guest_tags(lease, loan),
     };
     let parts: Vec<MeteredPart> = held_gpus::unused_milli(state, lease)
         .into_iter()
@@ -85,7 +86,8 @@ pub(super) fn new_meter(
     Some(Meter {
         attempt,
         tags,
-        opened_at: at,
+        // The clock may have been set back into a closed month.
+        opened_at: at.max(closes::closed_until(state, &lease.home)),
         is_inherited: false,
         is_signed: billing.is_some(),
         parts,
@@ -93,6 +95,15 @@ pub(super) fn new_meter(
         held: None,
         lost_since: None,
     })
+}
+
+fn guest_tags(lease: &Lease, loan: Option<&LoanBody>) -> Arc<UsageTags> {
+    let submitter = loan.map_or(UNKNOWN_USER, |it| &it.submitter);
+    let mut tags = attempts::tags(&lease.spec, submitter, Revision(0));
+    let changed = Arc::make_mut(&mut tags);
+    changed.alias = loan.and_then(|loan| loan.alias);
+    changed.withhold_names();
+    tags
 }
 
 /// Counts a node's readings. Those of a part that has ended or was given up change nothing.

@@ -1,5 +1,7 @@
 //! At the home: remembers each loan until its host has billed it.
 
+use alloc::sync::Arc;
+
 use specs::id::JobId;
 use specs::unit::Timestamp;
 use specs::usage::{BilledAttempt, Consumption, Efficiency, RecordStatus, TaggedRecord, TimeSpan};
@@ -20,6 +22,11 @@ use crate::state::{JobPhase, State};
 pub(crate) fn open(state: &mut State, job: JobId, plan: &LoanPlan, at: Timestamp) {
     if let Some(mut loan) = new_loan(state, job, at) {
         loan.tags = prices::with_price(state, &loan.attempt, loan.tags);
+        if state.isolation().withholds_names {
+            // No other account ever gets this id, so a restored home can resolve it.
+            let uid = state.identities.get(&loan.tags.account).map_or(0, |identity| identity.uid);
+            Arc::make_mut(&mut loan.tags).alias = Some(uid);
+        }
         loan.counts_allocation = state.version >= ClusterVersion::SHARED_ENGINES
             && fits::has_temporary_nodes(state, plan);
         state.agreed.unbilled.insert(LoanKey::of(&loan.attempt), loan);

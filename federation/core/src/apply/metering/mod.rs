@@ -14,6 +14,7 @@ pub(super) mod allocations;
 pub(super) mod batches;
 pub(super) mod budget_stops;
 pub(super) mod budgets;
+pub(super) mod closes;
 pub(super) mod credits;
 pub(super) mod fetched;
 mod journal;

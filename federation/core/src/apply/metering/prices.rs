@@ -8,6 +8,7 @@ use specs::signals::PRICE_MAX;
 use specs::usage::millionths_text;
 use specs::wire::client::TenantPrice;
 
+use crate::apply::effect::Effects;
 use crate::command::{Reply, SetPrices};
 use crate::state::State;
 
@@ -15,7 +16,7 @@ use crate::state::State;
 const TENANT_PRICES_MAX: usize = 16_384;
 
 /// Applies all changes, or none.
-pub(crate) fn set(state: &mut State, command: &SetPrices) -> Reply {
+pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetPrices) -> Reply {
     let mut prices = state.prices.clone();
     for TenantPrice { scope, price } in &command.prices {
         let Some(price) = *price else {
@@ -38,6 +39,7 @@ pub(crate) fn set(state: &mut State, command: &SetPrices) -> Reply {
         let fault = Fault::new(FaultCode::InvalidArgument, message);
         return Reply::Refused(fault.with_hint("subaccounts inherit the prices of their parents"));
     }
+    super::startup::bill_all(state, fx);
     state.agreed.prices = prices;
     Reply::Done
 }

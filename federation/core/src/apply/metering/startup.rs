@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use specs::id::{LeaseId, NodeRequestId};
 use specs::unit::{Millis, Timestamp};
 use specs::usage::BilledAttempt;
+use specs::version::ClusterVersion;
 
 use super::leases;
 use crate::apply::effect::Effects;
@@ -32,6 +33,16 @@ pub(crate) fn count(state: &mut State, fx: &mut Effects, command: &RecordStartup
 pub(crate) fn handle_lease(state: &mut State, fx: &mut Effects, lease: LeaseId) {
     if let Some(request) = state.leases.get(&lease).and_then(|it| state.request_under(it)) {
         bill(state, fx, request);
+    }
+}
+
+/// Precedes a change of prices, because a startup's price is that at the time of its record.
+pub(crate) fn bill_all(state: &mut State, fx: &mut Effects) {
+    if state.version < ClusterVersion::BILLING {
+        return;
+    }
+    for id in state.node_requests.keys().copied().collect::<Vec<_>>() {
+        bill(state, fx, id);
     }
 }
 

@@ -322,6 +322,7 @@ fn a_loan_from_before_the_restore_never_runs_again() {
         let class = "b200".parse().unwrap();
         let slots = vec![LoanSlot { grant, node, class, gpus: GpuCount(8), which: vec![] }];
         let body = Some(LoanBody {
+            alias: None,
             slots,
             spec,
             array_index: 0,

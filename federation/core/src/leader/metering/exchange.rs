@@ -1,20 +1,23 @@
 //! The usage in the reports of hosts and the orders of homes. The shell adds and verifies the
 //! signatures.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use specs::id::{Epoch, JobId, Revision, SiteId};
 use specs::signals::PRICES_MAX;
 use specs::unit::{Instant, Millis, Timestamp};
-use specs::usage::{BatchReceipt, BilledAttempt, Consumption, GuestUsage, HostUsage};
+use specs::usage::{
+    BatchReceipt, BilledAttempt, ClosingReport, Consumption, GuestUsage, HostUsage,
+};
 use specs::version::ClusterVersion;
 use specs::wire::peer::{GuestPhase, PeerOrders, PeerReport};
 
 use super::readings::LatestReadings;
 use crate::command::{AnswerBatch, Command, RecordTariff, SettleBatch};
 use crate::leader::clock::LeaderClock;
-use crate::rules::metering::{batches, gaps, tariffs};
+use crate::rules::metering::{batches, closes, gaps, tariffs};
 use crate::state::State;
 use crate::state::metering::{LoanKey, Tariff};
 
@@ -32,6 +35,8 @@ pub(crate) struct UsageExchange {
     first_revision: Option<Revision>,
     /// As a home: when the host last reported each unbilled guest as running.
     seen_running: BTreeMap<(JobId, Epoch), Timestamp>,
+    /// From the peer's last report.
+    closing: Option<Box<ClosingReport>>,
 }
 
 specs::collections!(UsageExchange: running, seen_running);
@@ -71,6 +76,7 @@ impl UsageExchange {
             batch,
             running,
             serves_batches: true,
+            closing: closes::report(state, home, self.closing.as_deref(), clock.at).map(Box::new),
         })
     }
 
@@ -95,6 +101,14 @@ impl UsageExchange {
         }
         let running = report.guests.iter().filter(|guest| guest.phase == GuestPhase::Running);
         self.seen_running.extend(running.map(|guest| ((guest.job, guest.epoch), at)));
+        self.closing.clone_from(&usage.closing);
+        let mut closed_until = closes::closed_until(state, &report.host);
+        if let Some(closing) = &usage.closing {
+            // The host may have a close that this site has yet to receive.
+            closed_until = closed_until.max(closing.closed_until);
+            let close = closes::command_for(state, &report.host, closing, at);
+            commands.extend(close.map(Command::CloseMonths));
+        }
         if usage.serves_batches && gaps::awaits_loans(state, &report.host) {
             return commands;
         }
@@ -103,6 +117,11 @@ impl UsageExchange {
         {
             let mut batch = batch.clone();
             batch.receipt.disputes = batches::disputes(state, &batch, at, reign);
+            for (position, record) in (0..).zip(&batch.records) {
+                if record.period.start < closed_until {
+                    batch.receipt.disputes.insert(position, "its month is closed".into());
+                }
+            }
             commands.push(Command::AnswerBatch(AnswerBatch {
                 host: report.host.clone(),
                 batch,

@@ -165,6 +165,9 @@ fn storable_order(state: &State, order: &LoanOrder, spec: Option<&StorableSpec>)
     if state.version < ClusterVersion::TENANT_SEPARATION {
         body.secrets.clear();
     }
+    if state.version < ClusterVersion::BILLING {
+        body.alias = None;
+    }
     if state.version < ClusterVersion::FILES {
         body.files = None;
     }

@@ -203,6 +203,7 @@ fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
         lending_pauses: report.lending_pauses.iter().take(report.capacity.len()).cloned().collect(),
         outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
         runs_images: report.runs_images,
+        records_aliases: report.usage.as_ref().is_some_and(|usage| usage.closing.is_some()),
         session_obstacle: sessions::obstacle_at(&report.host, report.allows_sessions),
         has_store: report.files.iter().flat_map(|it| &it.stores).any(|it| !it.is_read_only),
         stage: report.stage,

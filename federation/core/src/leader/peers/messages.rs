@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use specs::id::{Epoch, HeartbeatSeq, JobId, Revision, SiteId};
 use specs::job::packed::PackedSpec;
 use specs::unit::GpuCount;
-use specs::usage::LoanBilling;
+use specs::usage::{LoanBilling, WITHHELD};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, DesiredState, NodeFacts, Outcome};
 use specs::wire::parts::SnapshotOrder;
@@ -244,11 +244,15 @@ pub(super) fn add_specs(
         let identity = state.identities.get(&job.account());
         let key = LoanKey { host: report.host.clone(), job: job.id, epoch: job.epoch };
         let unbilled = state.unbilled.get(&key).filter(|it| it.is_signed);
+        let alias = state.unbilled.get(&key).and_then(|it| it.tags.alias);
+        // A host isolates a job without an account by its submitter.
+        let needs_submitter = alias.is_none() || spec.account().is_none();
         order.body = Some(LoanBody {
             slots: loan.slots.clone(),
             spec: spec.clone(),
             array_index: job.array_index,
-            submitter: job.submitter.clone(),
+            submitter: if needs_submitter { job.submitter.clone() } else { WITHHELD.into() },
+            alias,
             account_generation: identity.map_or(Revision(0), |identity| identity.generation),
             credential: sent.login,
             secrets: sent.secrets,
@@ -267,7 +271,12 @@ pub(super) fn add_specs(
 
 /// A host sees imports and exports as ordinary inputs and outputs, and learns no URL.
 fn spec_for_host(state: &State, stored: &PackedSpec) -> PackedSpec {
-    let narrowed = residency::narrowed(state, stored);
+    let mut narrowed = residency::narrowed(state, stored);
+    if state.isolation().withholds_names {
+        let mut whole = narrowed.whole();
+        alloc::sync::Arc::make_mut(&mut whole).labels.clear();
+        narrowed = PackedSpec::from(&*whole);
+    }
     if narrowed.files().is_none_or(|files| !files.uses_buckets()) {
         return narrowed;
     }

@@ -17,6 +17,7 @@ pub(crate) fn gpu_milli(spec: &JobSpec) -> u64 {
 pub(crate) fn tags(spec: &JobSpec, submitter: &str, admitted_in: Revision) -> Arc<UsageTags> {
     Arc::new(UsageTags {
         is_purged: false,
+        alias: None,
         account: spec.account.clone().unwrap_or_else(|| account_of(submitter)),
         user: submitter.into(),
         name: spec.name().into(),

@@ -17,7 +17,7 @@ use crate::state::State;
 use crate::state::metering::{LoanKey, OutboxKey, UnbilledLoan};
 
 /// The clocks of a home's controllers may differ by this much.
-const CLOCK_SKEW_MAX: Millis = Millis(900_000);
+pub(super) const CLOCK_SKEW_MAX: Millis = Millis(900_000);
 /// The clock of one controller may be set back by this much during a loan.
 const CLOCK_STEP_MAX: Millis = Millis(5_000);
 /// A host may bill temporary nodes for this long after their loan. They have a day for their files.

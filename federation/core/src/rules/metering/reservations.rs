@@ -65,6 +65,7 @@ impl UnusedGpus {
             labels: BTreeMap::new(),
             admitted_in: reservation.number,
             is_purged: false,
+            alias: None,
             kind: Some(UsageKind::Reservation),
             price: prices::tenant_price(state, &reservation.account, site, class),
             credit: None,

@@ -6,11 +6,11 @@ use specs::id::{GpuClass, SiteId};
 use specs::signals::{CostFigure, PUE_MIN, Price, SiteCosts, Weights, price_of};
 use specs::unit::{MicroEuro, Millis, Timestamp};
 use specs::usage::{BilledAttempt, Efficiency, EnergyRates, TimeSpan, UsageRecord, scale};
+use specs::version::ClusterVersion;
 
+use super::energy::{EnergyDraw, MILLION, RatedEnergy, mean_step};
 use crate::state::State;
 use crate::state::metering::{MeteredDay, Tariff, TariffStep};
-
-const MILLION: u64 = 1_000_000;
 
 impl Tariff {
     pub(crate) fn new(costs: &SiteCosts, gpu_watts: Option<u32>, since: Timestamp) -> Self {
@@ -27,7 +27,7 @@ impl Tariff {
         Self {
             prices: prices.collect(),
             gpu_watts,
-            history: Vec::from([TariffStep { since, rates, pue }]),
+            history: Vec::from([TariffStep { since, rates, pue, former_watts: None }]),
         }
     }
 
@@ -72,24 +72,21 @@ pub(crate) fn record_of(
     efficiency: Efficiency,
 ) -> UsageRecord {
     let MeteredDay { period, consumption } = day;
-    let history = state.tariffs.get(&attempt.host).map_or(&[][..], |tariff| &tariff.history);
-    let watts = peer_gpu_watts(state, &attempt.host).filter(|_| !state.is_own(&attempt.host));
-    let watts = watts.unwrap_or_else(|| own_gpu_watts(state));
     let used = consumption.gpu_micros.saturating_sub(consumption.unused_micros);
     let unmetered = used.saturating_sub(consumption.metered_micros);
-    let pue = mean(history, period, |step| Some(step.pue)).unwrap_or(MILLION);
-    let estimated = scale(scale(unmetered, watts.into(), 1_000), pue, MILLION);
+    let draw = EnergyDraw {
+        period,
+        metered_millijoules: consumption.millijoules,
+        unmetered_micros: unmetered,
+    };
+    let energy = energy_at(state, &attempt.host, draw);
     UsageRecord {
         attempt: attempt.clone(),
         period,
         gpu_micros: consumption.gpu_micros,
-        millijoules: scale(consumption.millijoules, pue, MILLION).saturating_add(estimated),
-        estimated_millijoules: estimated,
-        rates: EnergyRates {
-            price: mean(history, period, |step| step.rates.price),
-            carbon: mean(history, period, |step| step.rates.carbon),
-            water: mean(history, period, |step| step.rates.water),
-        },
+        millijoules: energy.millijoules,
+        estimated_millijoules: energy.estimated_millijoules,
+        rates: energy.rates,
         sampled_micros: consumption.sampled_micros,
         busy_micros: consumption.busy_micros,
         efficiency,
@@ -97,6 +94,39 @@ pub(crate) fn record_of(
         unused_micros: consumption.unused_micros,
         lost_micros: 0,
     }
+}
+
+fn energy_at(state: &State, host: &SiteId, draw: EnergyDraw) -> RatedEnergy {
+    let period = draw.period;
+    let history = history_of(state, host);
+    let watts = watts_at(state, host, period);
+    if state.version >= ClusterVersion::BILLING {
+        return draw.rated(history, watts);
+    }
+    let pue = mean(history, period, |step| Some(step.pue)).unwrap_or(MILLION);
+    let estimated = scale(scale(draw.unmetered_micros, watts.into(), 1_000), pue, MILLION);
+    RatedEnergy {
+        millijoules: scale(draw.metered_millijoules, pue, MILLION).saturating_add(estimated),
+        estimated_millijoules: estimated,
+        rates: EnergyRates {
+            price: mean(history, period, |step| step.rates.price),
+            carbon: mean(history, period, |step| step.rates.carbon),
+            water: mean(history, period, |step| step.rates.water),
+        },
+    }
+}
+
+/// The host's current estimate of power. If it reports none, this site's during the period.
+fn watts_at(state: &State, host: &SiteId, period: TimeSpan) -> u32 {
+    let watts = own_gpu_watts(state);
+    let Some(own) = state.own().filter(|own| *own != host) else { return watts };
+    peer_gpu_watts(state, host)
+        .or_else(|| mean_step(history_of(state, own), period, watts).former_watts)
+        .unwrap_or(watts)
+}
+
+fn history_of<'a>(state: &'a State, site: &SiteId) -> &'a [TariffStep] {
+    state.tariffs.get(site).map_or(&[][..], |tariff| &tariff.history)
 }
 
 /// The time-weighted mean of a figure over the part of the period in which it was set.

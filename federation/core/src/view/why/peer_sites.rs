@@ -53,6 +53,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
             .or_else(|| images::earlier_release(leader, spec, peer))
             .or_else(|| super::files::no_store_at(leader, spec, peer))
             .or_else(|| no_sessions(leader, spec, peer))
+            .or_else(|| no_aliases(state, leader, peer))
             .or_else(|| super::credentials::unshared(state, job, spec, &peer.site))
             .or_else(|| (could_run && job.has_local_checkpoint()).then(local_checkpoint))
             .or_else(|| over_quota(state, job, spec, &quota, candidate))
@@ -219,6 +220,16 @@ fn cost(timer: &SpillTimer, candidate: &SiteCandidate) -> SiteCost {
         best: timer.scores.candidates.first() == Some(candidate),
         patience: timer.patience,
     }
+}
+
+fn no_aliases(state: &State, leader: &Leader, peer: &Peer) -> Option<Reason> {
+    let status = leader.host_status(&peer.site).filter(|_| state.isolation().withholds_names)?;
+    (!status.records_aliases && !status.capacity.is_empty()).then(|| {
+        Reason::new(
+            "has an earlier version, which would record the names that this site withholds",
+            "an upgrade of that site, or `federation site set --names-at-peers share`",
+        )
+    })
 }
 
 /// The job is interactive, and its submitter could not reach it at the peer.

@@ -67,6 +67,8 @@ pub(crate) struct PeerStatus {
     pub lending_pauses: Vec<LendingPause>,
     pub outlook: Vec<ClassForecast>,
     pub runs_images: bool,
+    /// The host can keep names out of its usage records.
+    pub records_aliases: bool,
     /// Why the host admits no sessions in its guests.
     pub session_obstacle: Option<Fault>,
     /// The host has a store that is up.
@@ -348,6 +350,7 @@ impl<'a> Sites<'a> {
         (spec.needs.proof.is_none() || peer_proofs::are_shown(self.state, &peer.site))
             && (spec.files.is_none() || status.has_store)
             && (spec.container.is_none() || status.runs_images)
+            && (!self.state.isolation().withholds_names || status.records_aliases)
             && (!spec.launch.is_interactive
                 || (status.has_store && status.session_obstacle.is_none()))
     }

@@ -1,0 +1,161 @@
+//! Closed months, later settings, and withheld names.
+
+use federation_core::{SetIsolation, SetWeights, closes_of};
+use specs::signals::Weights;
+use specs::site::IsolationChange;
+use specs::usage::MonthClose;
+
+use super::*;
+
+const BILLING: ClusterVersion = ClusterVersion::BILLING;
+const JANUARY: Millis = Millis(31 * DAY.0);
+
+impl Lending {
+    fn exchange_both_ways(&mut self) {
+        for _ in 0..6 {
+            self.exchange();
+            self.home.report_to(&mut self.host);
+        }
+    }
+
+    fn pass(&mut self, span: Millis) {
+        self.home.advance(span);
+        self.host.advance(span);
+    }
+
+    /// The close of the first month, which both sites must agree on.
+    fn close(&self) -> Option<MonthClose> {
+        let mut closes = closes_of(&self.home.state, self.host.state.own().unwrap(), Timestamp(0));
+        assert_eq!(
+            closes,
+            closes_of(&self.host.state, self.home.state.own().unwrap(), Timestamp(0))
+        );
+        closes.pop()
+    }
+}
+
+fn set_watts(site: &mut Site, gpu_watts: u32) {
+    let weights = Weights { gpu_watts, ..Weights::default() };
+    site.apply(Command::SetWeights(SetWeights { weights, at: Some(site.wall()) }));
+}
+
+#[test]
+fn each_hour_keeps_its_estimate_and_its_price_of_energy() {
+    let mut site = busy_site(BILLING);
+    site.advance(HOUR);
+    set_watts(&mut site, 3_000);
+    set_prices(&mut site, 2, 5);
+    site.advance(HOUR);
+    set_watts(&mut site, 9_000);
+    finish(&mut site, HOUR.times(2));
+    let totals = site.usage[0].record.totals();
+    assert_eq!(totals.millijoules, (2 + 6) * MICROS_PER_HOUR);
+    assert_eq!(totals.nano_euros, Some((4 * 2 + 2 + 6 * 5) * EURO));
+}
+
+#[test]
+fn first_price_of_energy_does_not_apply_to_earlier_time() {
+    let mut site = site("berlin", BILLING);
+    site.submit(1, gang(1, 1));
+    site.poll();
+    report(&mut site, running(1), Millis::ZERO);
+    site.advance(HOUR.times(3));
+    set_prices(&mut site, 2, 1);
+    site.advance(HOUR);
+    finish(&mut site, HOUR.times(4));
+    assert_eq!(site.usage[0].record.totals().nano_euros, Some(EURO));
+}
+
+#[test]
+fn full_history_keeps_the_price_of_earlier_time() {
+    let mut site = busy_site(BILLING);
+    site.advance(HOUR);
+    for step in 0..4_100 {
+        set_prices(&mut site, 2, 8 + step % 2);
+        site.advance(Millis(1));
+    }
+    finish(&mut site, HOUR);
+    assert!(site.usage[0].record.rates.price.unwrap().abs_diff(1_000_000) < 1_000);
+}
+
+#[test]
+fn month_closes_when_both_clocks_have_passed_it() {
+    for is_home_ahead in [false, true] {
+        let mut it = Lending::ended(BILLING, BILLING);
+        it.exchange_both_ways();
+        let ahead = if is_home_ahead { &mut it.home } else { &mut it.host };
+        ahead.advance(JANUARY);
+        it.exchange_both_ways();
+        assert_eq!(it.close(), None);
+        it.pass(JANUARY);
+        it.exchange_both_ways();
+        assert_eq!(it.close().unwrap().months.end, Timestamp(JANUARY.0));
+    }
+}
+
+#[test]
+fn close_waits_for_the_records_of_a_partition() {
+    let mut it = Lending::ended(BILLING, BILLING);
+    it.pass(JANUARY);
+    it.exchange_both_ways();
+    assert_eq!(statuses(&it.host), [RecordStatus::Countersigned]);
+    assert_eq!(it.close().unwrap().last_batches.len(), 1);
+}
+
+#[test]
+fn earlier_months_close_after_both_upgrades() {
+    let mut it = Lending::ended(ClusterVersion::USAGE, ClusterVersion::USAGE);
+    it.exchange();
+    it.pass(JANUARY);
+    it.home.raise_to(BILLING);
+    it.exchange_both_ways();
+    assert_eq!(it.close(), None);
+    it.host.raise_to(BILLING);
+    it.exchange_both_ways();
+    assert_eq!(it.close().unwrap().last_batches.len(), 1);
+}
+
+#[test]
+fn home_disputes_a_record_of_a_closed_month() {
+    let mut it = Lending::ended(BILLING, BILLING);
+    let home = it.home.state.own().unwrap().clone();
+    let mut late = current_batch(&it.host.state, &home).unwrap();
+    late.receipt.number += 1;
+    it.pass(JANUARY);
+    it.exchange_both_ways();
+    let mut report = it.host.leader.ask_peer(it.host.instant(), &it.host.state, &home).unwrap();
+    report.usage.as_mut().unwrap().batch = Some(late);
+    it.home.receive(&report);
+    let disputes = &it.home.state.settlements.values().next().unwrap().disputes;
+    assert!(disputes[0].text.ends_with("its month is closed"));
+}
+
+#[test]
+fn withheld_names_reach_no_meter_and_accounts_stay_apart() {
+    let home = Site::builder("berlin").version(BILLING).build();
+    let mut it = Lending { home, host: site("giga", ClusterVersion::KEY_ROTATION) };
+    it.home.join("giga");
+    it.host.join("berlin");
+    let change = IsolationChange { withholds_names: Some(true), ..IsolationChange::default() };
+    it.home.apply(Command::SetIsolation(SetIsolation { change }));
+    for (id, account) in [(1, "acme"), (2, "initech")] {
+        it.home.set_quota(account, None, 0, 8);
+        it.home.submit(id, job(account, 1, 1));
+    }
+    for expected in [0, 2] {
+        for _ in 0..100 {
+            if it.host.state.meters.len() < 2 {
+                it.host.heartbeat("n1", 1, 8, Vec::new());
+                it.exchange();
+            }
+        }
+        assert_eq!(it.host.state.meters.len(), expected);
+        it.host.raise_to(BILLING);
+    }
+    assert_eq!(it.host.state.guest_uids.len(), 2);
+    for meter in it.host.state.meters.values() {
+        let tags = &meter.tags;
+        assert!(tags.account.as_str().starts_with("withheld-"));
+        assert_eq!([&tags.user, &tags.name], ["withheld"; 2]);
+    }
+}
