@@ -5,6 +5,7 @@ import io
 import json
 import os
 import shutil
+import tempfile
 import time
 import unittest
 from collections.abc import Mapping
@@ -68,6 +69,35 @@ def back_up(site: Site, keep: int = 9) -> str:
     return site.run("backup", str(site.directory / "backups"), f"--keep={keep}").strip()
 
 
+class WallClock:
+    """The wall clock of the processes that get `environment`."""
+
+    def __init__(self, test: unittest.TestCase) -> None:
+        libraries = list(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+        if not libraries:
+            test.skipTest("needs libfaketime")
+        directory = tempfile.TemporaryDirectory()
+        test.addCleanup(directory.cleanup)
+        self.file = Path(directory.name, "offset")
+        self.environment = os.environ | {
+            "LD_PRELOAD": str(libraries[0]),
+            "FAKETIME_TIMESTAMP_FILE": str(self.file),
+            "FAKETIME_CACHE_DURATION": "1",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        }
+
+    def set(self, seconds: float) -> None:
+        self.write(f"{seconds - time.time():+.0f}")
+
+    def freeze(self, seconds: float) -> None:
+        self.write(time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds)))
+
+    def write(self, setting: str) -> None:
+        draft = self.file.with_suffix(".new")
+        draft.write_text(f"{setting}\n")
+        draft.replace(self.file)
+
+
 class UsageTest(unittest.TestCase):
     def found(self, name: str, environment: Mapping[str, str] = os.environ) -> Site:
         site = Site(name=name, patience_seconds=PATIENCE_S, environment=environment)
@@ -76,10 +106,10 @@ class UsageTest(unittest.TestCase):
         site.found("c1", *free_addresses(), "--no-store", "--run-as=agent", "--lend=all=64")
         return site
 
-    def found_for_restores(self, name: str, *flags: str) -> Site:
+    def found_for_restores(self, name: str, *flags: str, environment: Mapping[str, str] = os.environ) -> Site:
         """Its recovery is short, and it archives all ended jobs but three."""
         settings = "[ended_jobs]\nkeep = 3\nmin_age_seconds = 0\n"
-        site = Site(name=name, patience_seconds=PATIENCE_S, controller_settings=settings)
+        site = Site(name=name, patience_seconds=PATIENCE_S, controller_settings=settings, environment=environment)
         site.flags = [f"--timeout={PATIENCE_S}s"]
         self.addCleanup(site.close)
         terms = ["--node-lease=15s", "--loan-term=20s"]

@@ -1,15 +1,11 @@
 """Energy counters, and wall clocks that jump."""
 
 import calendar
-import os
 import subprocess
-import tempfile
 import time
-import unittest
-from pathlib import Path
 
 from spillway_e2e.harness import NODE_FLAGS, Daemon, job_file
-from spillway_e2e.usage.lab import UsageTest, await_state, report, submit, usage, wait_script
+from spillway_e2e.usage.lab import UsageTest, WallClock, await_state, report, submit, usage, wait_script
 
 GPUS = """
 [[gpu]]
@@ -24,35 +20,6 @@ sms = 4
 watts = 80
 utilization = 0
 """
-
-
-class WallClock:
-    """The wall clock of the processes that get `environment`."""
-
-    def __init__(self, test: unittest.TestCase) -> None:
-        libraries = list(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-        if not libraries:
-            test.skipTest("needs libfaketime")
-        directory = tempfile.TemporaryDirectory()
-        test.addCleanup(directory.cleanup)
-        self.file = Path(directory.name, "offset")
-        self.environment = os.environ | {
-            "LD_PRELOAD": str(libraries[0]),
-            "FAKETIME_TIMESTAMP_FILE": str(self.file),
-            "FAKETIME_CACHE_DURATION": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        }
-
-    def set(self, seconds: float) -> None:
-        self.write(f"{seconds - time.time():+.0f}")
-
-    def freeze(self, seconds: float) -> None:
-        self.write(time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds)))
-
-    def write(self, setting: str) -> None:
-        draft = self.file.with_suffix(".new")
-        draft.write_text(f"{setting}\n")
-        draft.replace(self.file)
 
 
 class Measurement(UsageTest):
