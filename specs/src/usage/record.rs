@@ -168,6 +168,7 @@ impl TaggedRecord {
         if let Some(tags) = self.tags.as_mut().map(Arc::make_mut) {
             tags.price = None;
             tags.credit = None;
+            tags.withhold_names();
         }
     }
 
