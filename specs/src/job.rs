@@ -14,6 +14,7 @@ mod feature;
 pub mod files;
 pub mod host_list;
 pub mod image;
+pub mod notify;
 pub mod output_files;
 pub mod packed;
 pub mod pod;
@@ -308,6 +309,8 @@ crate::message! {
         1050 => repeats: Option<crate::id::JobId>,
         /// None for a job of a fixed size.
         1100 => elastic: Option<elastic::ElasticSize>,
+        /// A bit set of [`notify::NotifyEvent`]. Only the home reads this.
+        1610 => notify: u32,
     }
 }
 
@@ -501,6 +504,7 @@ impl JobSpec {
             config_maps: Vec::new(),
             setup: None,
             elastic: None,
+            notify: 0,
             launch: OrDefault::default(),
             full_name: None,
             after: OrDefault::default(),

@@ -67,6 +67,11 @@ const CRATES: &[Rule] = &[
         ],
         kind: Kind::Shell,
     },
+    Rule {
+        path: "federation/notify",
+        may_use: &["specs", "federation/client", "fabric/quic", "fabric/daemon"],
+        kind: Kind::Shell,
+    },
     Rule { path: "federation/oidc", may_use: &["specs", "fabric/daemon"], kind: Kind::Shell },
     Rule {
         path: "federation/web",
@@ -129,6 +134,7 @@ const CRATES: &[Rule] = &[
         may_use: &[
             "specs",
             "federation/web",
+            "federation/notify",
             "federation/client",
             "federation/oidc",
             "federation/core",

@@ -32,6 +32,7 @@ mod measures;
 mod network;
 mod network_checks;
 mod nodes;
+mod notifications;
 mod output;
 mod page;
 mod peers;
@@ -64,6 +65,7 @@ const SOURCES: &[&str] = &[
     "isolation/network",
     "job",
     "gpu/measure",
+    "job/notify",
     "job/output_files",
     "job/pod",
     "job/pod/gang",
@@ -130,6 +132,7 @@ const SOURCES: &[&str] = &[
     "wire/method",
     "wire/network_check",
     "wire/node",
+    "wire/notification",
     "wire/output",
     "wire/parts",
     "wire/peer",

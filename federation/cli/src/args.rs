@@ -27,6 +27,7 @@ use crate::gpu::GpuCommand;
 use crate::help;
 use crate::job::JobCommand;
 use crate::node::NodeCommand;
+use crate::notify::NotifyCommand;
 use crate::options::{FormatArgs, Global};
 use crate::quota::QuotaCommand;
 use crate::replay::ReplayCommand;
@@ -138,6 +139,9 @@ pub(crate) enum Command {
     Store(StoreCommand),
     /// Serve the web page and the HTTP API, for you or for all users of a site
     Web(WebArgs),
+    /// Send messages about jobs and budgets, by mail or to a webhook
+    #[command(subcommand)]
+    Notify(NotifyCommand),
     /// Print a one-time token with which another site joins this one
     Invite(InviteArgs),
     /// Join the site that issued a token

@@ -17,7 +17,7 @@ const GROUPS: &[CommandGroup] = &[
     CommandGroup { heading: "Try Spillway", commands: &["demo", "simulate", "replay", "bench"] },
     CommandGroup {
         heading: "Set up a site",
-        commands: &["init", "serve", "controller", "node", "gpu", "store"],
+        commands: &["init", "serve", "controller", "node", "gpu", "store", "notify"],
     },
     CommandGroup {
         heading: "Share GPUs between sites",

@@ -24,6 +24,17 @@ pub(crate) fn read_text(path: &Path, bytes_max: u64) -> Outcome<String> {
     decode(bytes).map_err(|fault| unreadable(path, &fault).with_hint(fault.hint()))
 }
 
+/// A password or a token, without the white space around it.
+pub(crate) fn read_secret(path: &Path) -> Outcome<String> {
+    const BYTES_MAX: u64 = 4_096;
+    let secret = read_text(path, BYTES_MAX)?.trim().to_owned();
+    if secret.is_empty() {
+        return Err(Failure::usage(format!("{} is empty", path.display()))
+            .with_hint("write the secret into it, or leave the flag out if there is none"));
+    }
+    Ok(secret)
+}
+
 fn read_bytes(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if path == Path::new("-") {

@@ -28,6 +28,7 @@ mod job;
 #[cfg(test)]
 mod manual_test;
 mod node;
+mod notify;
 mod options;
 mod output;
 mod quota;
@@ -146,7 +147,7 @@ fn start_log(command: &Command) -> Outcome<Option<Log>> {
         Some(args.log_file.clone().filter(|_| !args.check))
     } else if let Command::Store(StoreCommand::Serve(args)) = command {
         Some(args.log_file.clone())
-    } else if let Command::Web(_) = command {
+    } else if let Command::Web(_) | Command::Notify(notify::NotifyCommand::Serve { .. }) = command {
         Some(None)
     } else {
         None
@@ -232,6 +233,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Node(command) => node::run(app, command).await,
         Command::Store(command) => store::run(app, command).await,
         Command::Web(args) => Box::pin(web::run(app, args)).await,
+        Command::Notify(command) => Box::pin(notify::run(app, command)).await,
         Command::Gpu(command) => gpu::run(app, command).await,
         Command::Capacity(format) => capacity::run(app, format).await,
         Command::Grant(command) => lending::grants(app, command).await,

@@ -3,26 +3,20 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::{future, io};
 
 use clap::Args;
 use fabric_daemon::{beside, collection_gauge, systemd};
-use fabric_quic::pki::Credentials;
-use federation_client::Observer;
 use federation_web::{OidcOptions, TlsFiles, WebOptions, WebServer};
 use serde_json::json;
 use specs::wire::client::{provider_name, stored_provider_name};
-use tokio::sync::mpsc;
 
 use crate::app::{App, shutdown_signal};
-use crate::context;
+use crate::context::server_client::server_client;
 use crate::error::{Failure, Outcome};
-use crate::input_file;
+use crate::input_file::read_secret;
 use crate::options::{Format, FormatArgs, parse_bytes};
 use crate::output::{self, note, pairs};
-
-const SECRET_BYTES_MAX: u64 = 4_096;
 
 #[derive(Debug, Args)]
 pub(crate) struct WebArgs {
@@ -61,18 +55,6 @@ pub(crate) struct WebArgs {
     format: FormatArgs,
 }
 
-/// Passes on renewed certificates, so that the server still starts after years of uptime.
-struct RenewalObserver(mpsc::UnboundedSender<Credentials>);
-
-impl Observer for RenewalObserver {
-    /// These messages are about the jobs of callers, and do not belong in the log.
-    fn note(&self, _text: &str) {}
-
-    fn renewed(&self, credentials: &Credentials) {
-        let _ = self.0.send(credentials.clone());
-    }
-}
-
 pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
     let tls =
         args.tls_cert.zip(args.tls_key).map(|(certificate, key)| TlsFiles { certificate, key });
@@ -87,8 +69,7 @@ pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
             scopes: args.oidc_scopes,
         },
     };
-    let (sender, mut renewals) = mpsc::unbounded_channel();
-    let client = app.consistent_client()?.observed_by(Arc::new(RenewalObserver(sender)));
+    let (client, saving) = server_client(app)?;
     let server = WebServer::bind(client, options).await?;
     if let Some(address) = args.metrics {
         let collections = server.collections();
@@ -103,11 +84,6 @@ pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
             return future::pending().await;
         }
         let _ = beside::run("stdin", || io::copy(&mut io::stdin(), &mut io::sink())).await;
-    };
-    let saving = async {
-        while let Some(credentials) = renewals.recv().await {
-            context::save_renewed(app, &credentials);
-        }
     };
     tokio::select! {
         () = saving => {}
@@ -134,16 +110,6 @@ fn read_secrets(arguments: &[PathBuf]) -> Outcome<BTreeMap<String, String>> {
         }
     }
     Ok(secrets)
-}
-
-fn read_secret(path: &Path) -> Outcome<String> {
-    let secret = input_file::read_text(path, SECRET_BYTES_MAX)?.trim().to_owned();
-    if secret.is_empty() {
-        return Err(Failure::usage(format!("{} is empty", path.display())).with_hint(
-            "write the client's secret into it; a public client needs no --oidc-secret-file",
-        ));
-    }
-    Ok(secret)
 }
 
 fn print_ready(app: &App, format: FormatArgs, server: &WebServer) -> Outcome<()> {

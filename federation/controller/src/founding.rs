@@ -106,15 +106,5 @@ fn has_vouched_admin(shared: &Shared) -> bool {
 }
 
 fn known_keys_only() -> UserSet {
-    UserSet {
-        user: admin_name(),
-        role: None,
-        accounts: None,
-        expires_at: None,
-        open_id: None,
-        known_keys_only: true,
-        removes_unix_name: false,
-        follows_groups: false,
-        unix_name: None,
-    }
+    UserSet { known_keys_only: true, ..UserSet::unchanged(admin_name()) }
 }

@@ -204,6 +204,7 @@ pub use view::job_cost::{CostPreview, check_hard_budget, cost_preview};
 pub use view::job_overview::{JobSelection, SelectedAdmission, select_jobs};
 pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
 pub use view::logs::StoredStream;
+pub use view::notifications::{low_budget, notify_remark, sender_channel, watched_job};
 pub use view::prices::{visible_credits, visible_prices};
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::purge::rehearse_purge;

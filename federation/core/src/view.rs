@@ -17,6 +17,7 @@ pub(crate) mod job_overview;
 pub(crate) mod lending;
 pub(crate) mod logs;
 mod next_step;
+pub(crate) mod notifications;
 pub(crate) mod outage;
 pub(crate) mod prices;
 pub(crate) mod progress;

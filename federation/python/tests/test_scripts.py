@@ -15,7 +15,7 @@ import spillway
 
 BATCH = "#!/bin/bash\n#SBATCH --gpus=1\n"
 QUESTIONABLE_FILES = {
-    "a.sbatch": f"{BATCH}#SBATCH --mail-type=END --export=NONE\nsrun --bcast true\nsbcast a b\n",
+    "a.sbatch": f"{BATCH}#SBATCH --mail-user=ada --export=NONE\nsrun --bcast true\nsbcast a b\n",
     "a.sh": "#!/bin/sh\ndeepspeed --num_gpus 2 train.py\n",
     "a.json": job_file("a", {"run": {"command": "jupyter lab", "env": {"HF_TOKEN": "example"}}}),
 }

@@ -49,14 +49,16 @@ const CONFIG_MAPS_TAG: u32 = 860;
 const SETUP_TAG: u32 = 1030;
 /// The number of [`JobSpec::elastic`] on the wire.
 const ELASTIC_TAG: u32 = 1100;
+/// The number of [`JobSpec::notify`] on the wire.
+const NOTIFY_TAG: u32 = 1610;
 /// The numbers of [`JobSpec::command`], [`JobSpec::env`] and [`JobSpec::workdir`]: up to 132 KiB that
 /// only the tasks read.
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
 /// The tags of the fields that do not affect placement: the task fields, name, priority, tasks per
 /// node, array size, retries, partition policy, labels, account, preemptibility, limit signal,
-/// launch options, dependencies, repeated element, output files, disk limit, script, ConfigMaps and
-/// setup step.
-const FOR_NO_PLACE: [u32; 21] = [
+/// launch options, dependencies, repeated element, output files, disk limit, script, ConfigMaps,
+/// setup step and notifications.
+const FOR_NO_PLACE: [u32; 22] = [
     1,
     3,
     5,
@@ -78,6 +80,7 @@ const FOR_NO_PLACE: [u32; 21] = [
     SCRIPT_TAG,
     CONFIG_MAPS_TAG,
     SETUP_TAG,
+    NOTIFY_TAG,
 ];
 /// A spec without an environment rarely has more.
 const USUAL_SPEC_BYTES: usize = 512;
@@ -330,6 +333,12 @@ impl PackedSpec {
     #[must_use]
     pub fn repeats(&self) -> Option<JobId> {
         self.field(REPEATS_TAG)
+    }
+
+    /// Decodes only this field.
+    #[must_use]
+    pub fn notify(&self) -> u32 {
+        self.field(NOTIFY_TAG).unwrap_or_default()
     }
 
     /// The resume policy. Decodes only this field.

@@ -431,6 +431,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.elastic.is_some(),
         reset: |spec| spec.elastic = None,
     },
+    VersionedField {
+        name: "`spec.notify`",
+        since: ClusterVersion::BILLING,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.notify != 0,
+        reset: |spec| spec.notify = 0,
+    },
 ];
 
 impl JobSpec {

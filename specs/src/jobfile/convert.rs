@@ -27,6 +27,7 @@ use crate::id::{AccountId, ReservationName};
 use crate::job::batch_script::BatchScript;
 use crate::job::container::ARRAY_INDEX_VARIABLE;
 use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
+use crate::job::notify::NotifyEvent;
 use crate::job::output_files::OutputFiles;
 use crate::job::progress::ProgressPolicy;
 use crate::job::setup::SetupStep;
@@ -136,7 +137,7 @@ fn spec(
         progress: raw.progress.as_ref().map(progress).transpose()?,
         launch: OrDefault(launch),
         after: OrDefault(dependencies(raw.after)?),
-        repeats: None,
+        notify: notify(raw.notify)?,
         output_files: OrDefault(OutputFiles { stdout: raw.run.stdout, stderr: raw.run.stderr }),
         reservation: reservation(raw.reservation.as_deref())?,
         ..JobSpec::named(&name)
@@ -243,6 +244,32 @@ fn dependencies(written: Option<OneOrMany>) -> Result<Dependencies, JobFileError
         Some(OneOrMany::Many(texts)) => all_named(&path, &texts, DEPENDENCIES_MAX)?,
     };
     Ok(Dependencies { all, bindings: Vec::new() })
+}
+
+fn notify(written: Option<OneOrMany>) -> Result<u32, JobFileError> {
+    let list = match written {
+        None => return Ok(0),
+        Some(OneOrMany::One(text)) => vec![text],
+        Some(OneOrMany::Many(texts)) => texts,
+    };
+    let mut set = 0;
+    for word in list.iter().flat_map(|text| text.split(',')).map(str::trim) {
+        set |= match word.to_ascii_lowercase().as_str() {
+            "none" => 0,
+            "all" => NotifyEvent::set_of(NotifyEvent::ALL),
+            name => name.parse().map(NotifyEvent::bit).map_err(|_| unknown_event(word))?,
+        };
+    }
+    Ok(set)
+}
+
+fn unknown_event(word: &str) -> JobFileError {
+    let events = NotifyEvent::ALL.iter().map(|event| event.as_str());
+    let error = not_one_of("spec.notify", word, &Vec::from_iter(events.chain(["all", "none"])));
+    if !word.contains(['@', ':']) {
+        return error;
+    }
+    error.with_hint("a job names only events; its messages go to its submitter")
 }
 
 fn max_running(written: Option<u64>) -> Result<u32, JobFileError> {

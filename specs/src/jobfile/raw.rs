@@ -79,6 +79,9 @@ pub struct RawSpec {
     pub after: Option<OneOrMany>,
     /// A reservation of the job's account. The job runs only on its nodes, and starts only during it.
     pub reservation: Option<String>,
+    /// When its submitter gets a message: one or a list of `start`, `end`, `fail`, `stall`, `requeue`,
+    /// `time-limit`, `dependency`, `all` and `none`.
+    pub notify: Option<OneOrMany>,
     #[serde(default)]
     pub replicas: RawReplicas,
     #[serde(default)]

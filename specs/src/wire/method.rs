@@ -49,7 +49,7 @@ pub enum Permission {
     Operate,
     /// An admin.
     Administer,
-    /// A gateway, with a credential of its caller.
+    /// A gateway, with a credential of its caller, or as the sender of notifications.
     PassOn,
     /// No user. The method is for controllers, agents, peers or holders of a token.
     Internal,
@@ -404,6 +404,13 @@ methods! {
         Client ManageJobs Changes Leader 0x10_0000 10_000 SLURM_COMMANDS;
     727 ScriptSite "script.site" (Page -> ScriptSite)
         Client Read Reads Leader 4_096 10_000 SLURM_COMMANDS;
+    // The sender of notifications. `wire::notification`.
+    1610 NotifyEvents "notify.events" (WatchedEventsQuery -> WatchedEvents)
+        Client PassOn Reads Leader 4_096 10_000 BILLING;
+    1611 NotifyJobs "notify.jobs" (WatchedJobsQuery -> WatchedJobs)
+        Client PassOn Reads Leader 4_096 10_000 BILLING;
+    1612 NotifyBudgets "notify.budgets" (LowBudgetsQuery -> LowBudgets)
+        Client PassOn Reads Leader 4_096 10_000 BILLING;
     // Buckets.
     980 EndpointAdd "endpoint.add" (EndpointAdd -> Empty)
         Client Administer Changes Leader 0x1_0000 10_000 DATA;

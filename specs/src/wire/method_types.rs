@@ -10,7 +10,7 @@ use crate::wire::parts::StoreAddress;
 use crate::wire::revocation::HeldList;
 use crate::wire::{
     agent::*, cached_copies::*, client::*, join::*, listing::*, network_check::*, node::*,
-    output::*, peer::*, script_jobs::*, secret::*, session::*, store::*,
+    notification::*, output::*, peer::*, script_jobs::*, secret::*, session::*, store::*,
 };
 
 macro_rules! implement_rpc {

@@ -5,6 +5,7 @@ use specs::gpu::measure::OutlierSeverity;
 use specs::gpu::{BoundUnit, BurnInEnd, BurnInTier, GpuState, InventorySource};
 use specs::isolation::{CgroupLayout, ResourceLimit};
 use specs::job::dependency::Condition;
+use specs::job::notify::NotifyEvent;
 use specs::job::pod::PodSource;
 use specs::job::pod::gang::GangKind;
 use specs::job::pod::mpi::MpiImplementation;
@@ -16,13 +17,14 @@ use specs::usage::{RecordStatus, UsageKind};
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{
     AuditDefectKind, BucketTaskState, DataState, GpuAllocation, GpuFitness, HashState, JobGroup,
-    JobState, KeyKind, NodeState, RecordLog, ResultState, UsageView, UserRole,
+    JobState, KeyKind, NodeState, NotifyChannel, RecordLog, ResultState, UsageView, UserRole,
 };
 use specs::wire::engine::{AllocationPhase, Obstacle};
 use specs::wire::failure::NodeFailureKind;
 use specs::wire::method::Method;
 use specs::wire::network_check::{NetworkVerdict, PairEnd};
 use specs::wire::node::{NodeCheck, RebootPhase};
+use specs::wire::notification::WatchedState;
 use specs::wire::parts::PartKind;
 use specs::wire::peer::GuestPhase;
 use specs::wire::script_jobs::ScriptState;
@@ -48,6 +50,9 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         BurnInTier,
         Cause,
         Condition,
+        NotifyChannel,
+        NotifyEvent,
+        WatchedState,
         Ending,
         FaultCode,
         GpuState,

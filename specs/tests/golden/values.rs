@@ -53,6 +53,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(images::all());
     all.extend(super::data_sets::all());
     all.extend(super::secrets::all());
+    all.extend(super::notifications::all());
     all.extend(super::prefetch::all());
     all.extend(super::network_checks::all());
     all.extend(lending::all());
@@ -129,6 +130,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         retry_on: 0x82,
         secrets: OrDefault(super::secrets::of_job()),
         repeats: Some(JobId(7)),
+        notify: 12,
         config_maps: vec![super::pod_objects::config_map()],
         elastic: Some(specs::job::elastic::ElasticSize { max: 16, min: 8, step: 4 }),
         setup: Some(Box::new(super::failures::setup_step())),

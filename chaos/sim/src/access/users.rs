@@ -202,17 +202,7 @@ impl AccessWorld {
 
     /// Sets all rights of a user, or only its OpenID identity.
     fn update_user(&mut self) -> UserRequest {
-        let mut change = UserSet {
-            user: self.draw_user(),
-            role: None,
-            accounts: None,
-            expires_at: None,
-            open_id: None,
-            known_keys_only: false,
-            removes_unix_name: false,
-            follows_groups: false,
-            unix_name: None,
-        };
+        let mut change = UserSet::unchanged(self.draw_user());
         if self.rng.chance(250) {
             change.open_id = Some(OpenIdIdentity { issuer: "idp".into(), subject: "id".into() });
         } else {

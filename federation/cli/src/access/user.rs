@@ -13,7 +13,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::version::{ClusterVersion, UPGRADE_HINT};
 use specs::wire::client::{
     AccountList, Empty, OpenIdIdentity, TokenRegistered, TokenRequest, UserAdd, UserList,
-    UserRemove, UserRemoved, UserSet, UserToken,
+    UserRemove, UserRemoved, UserRole, UserSet, UserToken,
 };
 use specs::wire::method::rpc;
 
@@ -51,9 +51,27 @@ pub(super) fn with_upgrade_hint(failure: Failure) -> Failure {
 }
 
 async fn add(app: &App, args: UserAddArgs) -> Outcome<()> {
-    let UserAddArgs { user, role, accounts, expires, open_id, unix_name, ttl, format } = args;
+    let UserAddArgs {
+        user,
+        role,
+        accounts,
+        expires,
+        open_id,
+        unix_name,
+        notifications,
+        ttl,
+        format,
+    } = args;
     let unix_name = unix_name.or(user.unix_name);
     let user = user.id;
+    let change = UserSet {
+        email: notifications.email,
+        sends: notifications.sends,
+        ..UserSet::unchanged(user.clone())
+    };
+    if change.sends.is_some() && role != UserRole::Gateway {
+        return Err(Failure::usage("--sends needs --role gateway"));
+    }
     let secret = generate(app)?;
     let request = UserAdd {
         user: user.clone(),
@@ -73,7 +91,12 @@ async fn add(app: &App, args: UserAddArgs) -> Outcome<()> {
     if request.unix_name.is_some() {
         client.require_version(ClusterVersion::TENANTS, "a Unix name").await?;
     }
+    check_site_version(&mut client, &change).await?;
     let registered = client.call(rpc::UserAdd, &request).await?;
+    if change.sets_notifications() {
+        let hint = format!("{user} was added; continue with `user set` and `user token`");
+        client.call(rpc::UserSet, &change).await.map_err(|error| error.with_hint(hint))?;
+    }
     if let Some(unix_name) = &request.unix_name {
         note(&format!("the user is called {user}, and its Unix name is {unix_name}"));
     }
@@ -178,6 +201,20 @@ async fn show(app: &App, user: UserName, format: FormatArgs) -> Outcome<()> {
     app.output(format).as_of(stale).one(view, Some(views.revision), || user_details(view))
 }
 
+/// An older controller would drop the fields that it does not know.
+async fn check_site_version(client: &mut Client, change: &UserSet) -> Outcome<()> {
+    if change.unix_name.is_some() || change.removes_unix_name {
+        client.require_version(ClusterVersion::TENANTS, "a Unix name").await?;
+    }
+    if change.follows_groups {
+        client.require_version(ClusterVersion::KEY_ROTATION, "--follow-groups").await?;
+    }
+    if change.sets_notifications() {
+        client.require_version(ClusterVersion::BILLING, "--email or --sends").await?;
+    }
+    Ok(())
+}
+
 async fn set(app: &App, args: UserSetArgs) -> Outcome<()> {
     let accounts = without_repeats(args.accounts);
     let expires_at = args.expires.map(|moment| moment.from(app.env().clock.wall()));
@@ -193,23 +230,15 @@ async fn set(app: &App, args: UserSetArgs) -> Outcome<()> {
         unix_name: args.unix_name,
         removes_unix_name: args.no_unix_name,
         follows_groups: args.follow_groups,
+        email: args.notifications.email.or(args.no_email.then(String::new)),
+        sends: args.notifications.sends,
     };
-    let sets_rights = request.role.is_some()
-        || request.accounts.is_some()
-        || request.known_keys_only
-        || request.follows_groups;
-    let sets_name = request.unix_name.is_some() || request.removes_unix_name;
-    if !sets_rights && !sets_name && request.expires_at.is_none() && request.open_id.is_none() {
+    if request == UserSet::unchanged(request.user.clone()) {
         return Err(
             Failure::usage("no setting was given").with_hint("see `federation user set --help`")
         );
     }
-    if sets_name {
-        client.require_version(ClusterVersion::TENANTS, "a Unix name").await?;
-    }
-    if request.follows_groups {
-        client.require_version(ClusterVersion::KEY_ROTATION, "--follow-groups").await?;
-    }
+    check_site_version(&mut client, &request).await?;
     let changed = client.call(rpc::UserSet, &request).await?;
     let is_exempt = changed.user.open_id.is_some()
         && (request.role.is_some() || request.accounts.is_some())

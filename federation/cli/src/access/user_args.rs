@@ -4,7 +4,8 @@ use clap::{Args, Subcommand};
 use federation_client::documents::user::parse_role;
 use specs::id::{AccountId, KeyId, UnixName};
 use specs::unit::Millis;
-use specs::wire::client::{OpenIdIdentity, UserRole};
+use specs::wire::client::{NotifyChannel, OpenIdIdentity, UserRole};
+use specs::wire::notification::is_email_address;
 
 use super::user_name::UserName;
 use crate::options::{FormatArgs, parse_span};
@@ -24,7 +25,7 @@ pub(crate) enum UserCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Change a user's role, accounts, expiry or Unix name; it applies to the next request
+    /// Change a user's role, accounts, expiry, address or Unix name; it applies to the next request
     Set(UserSetArgs),
     /// Remove a user and revoke all its keys, or revoke one of them
     #[command(visible_alias = "remove")]
@@ -55,6 +56,8 @@ pub(crate) struct UserAddArgs {
     /// The Unix user of the user's jobs on nodes with `--run-as submitter` [default: NAME]
     #[arg(long, value_name = "NAME")]
     pub(super) unix_name: Option<UnixName>,
+    #[command(flatten)]
+    pub(super) notifications: UserNotifyArgs,
     /// How long the token is valid
     #[arg(long, value_parser = parse_span, default_value = "7d", value_name = "SPAN")]
     pub(super) ttl: Millis,
@@ -95,12 +98,27 @@ pub(crate) struct UserSetArgs {
     /// Use the user's own name on the nodes
     #[arg(long, conflicts_with = "unix_name")]
     pub(super) no_unix_name: bool,
+    #[command(flatten)]
+    pub(super) notifications: UserNotifyArgs,
+    /// Remove the address that --email has set
+    #[arg(long, conflicts_with = "email")]
+    pub(super) no_email: bool,
     /// Accept only the keys that `federation user show` lists; do not add unlisted keys on first
     /// use
     #[arg(long)]
     pub(super) known_keys_only: bool,
     #[command(flatten)]
     pub(super) format: FormatArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserNotifyArgs {
+    /// The address for notifications [default: that of the user's last sign-in]
+    #[arg(long, value_parser = parse_email, value_name = "ADDRESS")]
+    pub(super) email: Option<String>,
+    /// Let this gateway send the site's notifications: mail or webhook
+    #[arg(long, value_parser = parse_channel, value_name = "CHANNEL")]
+    pub(super) sends: Option<NotifyChannel>,
 }
 
 #[derive(Debug, Args)]
@@ -148,4 +166,14 @@ impl OpenIdArgs {
     pub(super) fn into_identity(self) -> Option<OpenIdIdentity> {
         Some(OpenIdIdentity { issuer: self.oidc_issuer?, subject: self.oidc_subject? })
     }
+}
+
+fn parse_channel(text: &str) -> Result<NotifyChannel, &'static str> {
+    text.parse().map_err(|_| "the channels are mail and webhook")
+}
+
+fn parse_email(text: &str) -> Result<String, &'static str> {
+    is_email_address(text)
+        .then(|| text.into())
+        .ok_or("write one ASCII address, such as ada@example.org")
 }

@@ -15,6 +15,8 @@ pub(super) fn user_details(view: &UserView) -> Vec<(&'static str, String)> {
         ("Expires", expiry_text(rights.expires_at)),
     ];
     details.extend(view.unix_name.iter().map(|name| ("Unix name", name.to_string())));
+    details.extend(view.address().map(|address| ("E-mail", address.clone())));
+    details.extend(view.sends.map(|channel| ("Sends", format!("notifications by {channel}"))));
     if let Some(identity) = &view.open_id {
         details.push(("OpenID", format!("{} at {}", identity.subject, identity.issuer)));
     }
@@ -23,7 +25,6 @@ pub(super) fn user_details(view: &UserView) -> Vec<(&'static str, String)> {
             ("Provider", provider_name(&profile.provider).to_owned()),
             ("Name there", profile.name.clone()),
             ("Full name", profile.full_name.clone()),
-            ("E-mail", profile.email.clone()),
             ("Groups", profile.groups.join(", ")),
             ("Signed in", local(profile.signed_in_at)),
         ];

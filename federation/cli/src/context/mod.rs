@@ -2,6 +2,7 @@
 
 mod config;
 pub(crate) mod renewal;
+pub(crate) mod server_client;
 
 use std::path::{Path, PathBuf};
 

@@ -7,6 +7,7 @@ use specs::unit::Millis;
 use crate::app::App;
 use crate::args::Command;
 use crate::context;
+use crate::notify::NotifyCommand;
 use crate::output::note;
 use crate::store::StoreCommand;
 use crate::usage::UsageCommand;
@@ -29,6 +30,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Replay(_)
         | Command::Context(_)
         | Command::Login(_)
+        | Command::Notify(NotifyCommand::Test { .. })
         | Command::Usage(UsageCommand::Verify { .. })
         | Command::Completion { .. }
         | Command::Manual { .. }
@@ -45,6 +47,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Node(_)
         | Command::Store(_)
         | Command::Web(_)
+        | Command::Notify(_)
         | Command::Gpu(_)
         | Command::Capacity(_)
         | Command::Grant(_)

@@ -79,6 +79,10 @@ pub(crate) struct JobFlags {
     /// Restart an attempt that has no output or other progress for this long, such as `5m`
     #[arg(long, value_name = "SPAN")]
     progress_within: Option<String>,
+    /// Send you a message at these events: start, end, fail, stall, requeue, time-limit,
+    /// dependency, all or none
+    #[arg(long, value_delimiter = ',', value_name = "EVENT")]
+    notify: Vec<String>,
     /// The account to charge [default: the submitter]
     #[arg(long, short = 'A')]
     account: Option<String>,
@@ -278,6 +282,9 @@ impl JobFlags {
         set(&mut spec.time.limit, self.time.clone());
         set(&mut spec.time.grace, self.grace.clone());
         set(&mut spec.retry.max, self.retries);
+        if !self.notify.is_empty() {
+            spec.notify = Some(OneOrMany::Many(self.notify.clone()));
+        }
         if let Some(within) = &self.progress_within {
             spec.progress.get_or_insert_default().within = Some(within.clone());
         }
@@ -411,6 +418,7 @@ impl JobFlags {
             "spec.time.grace" => ("--grace", self.grace.is_some()),
             "spec.retry.max" => ("--retries", self.retries.is_some()),
             "spec.progress.within" => ("--progress-within", self.progress_within.is_some()),
+            "spec.notify" => ("--notify", !self.notify.is_empty()),
             "spec.account" => ("--account", self.account.is_some()),
             "spec.priority" => ("--priority", self.priority.is_some()),
             "spec.class" => ("--class", self.class.is_some()),

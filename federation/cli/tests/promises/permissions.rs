@@ -116,12 +116,15 @@ controller.add | controller add --dir {n} --listen {address}
 ";
 /// No subcommand has one of these as its purpose, or it would disconnect the other rows' users.
 /// The controller's tests call them.
-const WITHOUT_COMMAND: [&str; 15] = [
+const WITHOUT_COMMAND: [&str; 18] = [
     "event.list",
     "gateway.call",
     "history.show",
     "job.overview",
     "node.show",
+    "notify.budgets",
+    "notify.events",
+    "notify.jobs",
     "authority.prepare",
     "authority.rotate",
     "revocation.status",

@@ -127,6 +127,7 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
             "resume": spec.resume.map(resume),
             "after": display::texts(&spec.after.all),
             "reservation": spec.reservation.as_ref().map(ToString::to_string),
+            "notify": display::texts(&spec.notify_events()),
             "replicas": replicas(spec, (!spec.launch.spawns_ranks).then_some(spec.tasks_per_node)),
             "resources": node_resources(spec),
             "array": {

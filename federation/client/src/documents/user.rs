@@ -23,7 +23,7 @@ impl Listed for UserView {
             Item::of(self.key_count),
             if is_suspended { Item::of("suspended") } else { Item::maybe(end.map(local)) },
             Item::maybe(self.unix_name.as_ref()),
-            Item::maybe(self.profile.as_ref().map(|it| &it.email).filter(|it| !it.is_empty())),
+            Item::maybe(self.address()),
         ]
     }
 
@@ -42,6 +42,8 @@ impl Listed for UserView {
             "oidc": open_id.map(|it| json!({ "issuer": it.issuer, "subject": it.subject })),
             "created_ms": moment_ms(self.created_at),
             "unix_name": self.unix_name.as_ref().map(ToString::to_string),
+            "email": self.address(),
+            "sends": self.sends.map(|channel| channel.as_str()),
             "key_count": self.key_count,
             "follows_groups": self.follows_groups,
             "suspended": self.is_suspended,

@@ -38,7 +38,20 @@ pub async fn submit(
     spec: JobSpec,
 ) -> ClientResult<JobSubmitted> {
     let submission = JobSubmit { request: request.clone(), spec: Arc::new(spec) };
-    client.call(rpc::JobSubmit, &submission).await.map_err(|failure| repeatable(failure, request))
+    let done = client.call(rpc::JobSubmit, &submission).await;
+    let mut done = done.map_err(|failure| repeatable(failure, request))?;
+    if submission.spec.notify != 0 {
+        Box::pin(add_notify_remark(client, &mut done.remark)).await;
+    }
+    Ok(done)
+}
+
+/// An older site admits a job without its `spec.notify`, and says nothing.
+async fn add_notify_remark(client: &mut Client, remark: &mut String) {
+    let checked = client.require_version(ClusterVersion::BILLING, "a notification").await;
+    let Some(error) = checked.err().filter(|it| it.code() == FaultCode::Conflict) else { return };
+    let separator = if remark.is_empty() { "" } else { "; " };
+    *remark += &format!("{separator}you get no message, because {}", error.message());
 }
 
 /// Submits several jobs, and returns the outcome of each.
@@ -86,6 +99,9 @@ pub async fn check(client: &mut Client, spec: &JobSpec) -> ClientResult<JobCheck
         refusal.code = FaultCode::Conflict;
         refusal.message = failure.message().to_string();
     }
+    if spec.notify != 0 {
+        Box::pin(add_notify_remark(client, &mut checked.remark)).await;
+    }
     Ok(checked)
 }
 
@@ -95,6 +111,7 @@ pub async fn refusals(
     specs: Vec<ClientResult<JobSpec>>,
 ) -> ClientResult<Vec<Option<ClientError>>> {
     let mut refusals = Vec::new();
+    let mut noted = BTreeSet::new();
     let mut accepted: Option<JobSpec> = None;
     for spec in specs {
         let Ok(spec) = spec else {
@@ -105,7 +122,16 @@ pub async fn refusals(
             refusals.push(None);
             continue;
         }
-        let refusal = match check(client, &spec).await {
+        let checked = check(client, &spec).await;
+        // The submission of several jobs returns no remarks.
+        if let Ok(JobChecked { remark, .. }) = &checked
+            && spec.notify != 0
+            && !remark.is_empty()
+            && noted.insert(remark.clone())
+        {
+            client.note(&format!("note: {remark}"));
+        }
+        let refusal = match checked {
             Err(failure) if failure.code() == FaultCode::VersionMismatch => None,
             // A submission waits while the site is busy.
             checked => checked?.refusal.filter(|fault| fault.code != FaultCode::Busy),

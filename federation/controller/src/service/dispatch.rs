@@ -14,9 +14,10 @@ use specs::wire::method::{Method, Rpc, rpc};
 use super::{
     agent, api_tokens, audit, authority, backup, buckets, burn_in, cached_copies, controller,
     credentials, data_sets, enrol, events, files, invitation, job, job_check, job_status, lending,
-    listing, login, logs, maintenance, network_check, output, output_copies, overview, peer,
-    peer_probe, prices, quota, recovered, renew, reserve, restart, script_change, script_list,
-    sessions, settings, signals, site, sso, store_requests, stores, submit, upgrade, usage, user,
+    listing, login, logs, maintenance, network_check, notifications, output, output_copies,
+    overview, peer, peer_probe, prices, quota, recovered, renew, reserve, restart, script_change,
+    script_list, sessions, settings, signals, site, sso, store_requests, stores, submit, upgrade,
+    usage, user,
 };
 use crate::access::{audited, key_rotation, list_exchange, members};
 use crate::history;
@@ -94,6 +95,9 @@ pub(super) async fn dispatch(
         JobCancel(body) => job::cancel(shared, request, body).await,
         JobList(body) => listing::list_any(shared, request, body).await,
         EventList(body) => events::list(shared, request, body).await,
+        NotifyEvents(body) => Box::pin(notifications::events(shared, request, body)).await,
+        NotifyJobs(body) => Box::pin(notifications::jobs(shared, request, body)).await,
+        NotifyBudgets(body) => notifications::budgets(shared, request, body).await,
         JobOverview(body) => overview::jobs(shared, request, body).await,
         SiteOverview(body) => overview::site(shared, request, body).await,
         NodeShow(body) => overview::node(shared, request, body).await,

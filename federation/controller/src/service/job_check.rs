@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use federation_core::{
     Redaction, State, check_buckets, check_cpu_quota, check_hard_budget, check_named_reservation,
-    check_secrets, check_source_jobs, if_submitted, queue_why, secrets_remark, why,
+    check_secrets, check_source_jobs, if_submitted, notify_remark, queue_why, secrets_remark, why,
     with_account_secrets, with_priority,
 };
 use specs::fault::{Fault, FaultCode};
@@ -68,8 +68,9 @@ pub(crate) async fn check(
     let refusal = refusal.or(check_buckets(&state, &spec, &job.submitter).err());
     let refusal = refusal.or(check_hard_budget(&state, &spec, &job.submitter).err());
     let cost = submit::preview_cost(shared, request.principal()?, &state, &spec)?;
-    let remark =
-        submit::joined_remarks([secrets_remark(&state, &job.submitter, &spec), cost.warning]);
+    let of_secrets = secrets_remark(&state, &job.submitter, &spec);
+    let of_notify = notify_remark(&state, &request.principal()?.user, &spec).unwrap_or_default();
+    let remark = submit::joined_remarks([of_secrets, cost.warning, of_notify]);
     let highest_cost = cost.highest;
     Ok(JobChecked { revision: state.revision, refusal, sites, queue, remark, highest_cost })
 }

@@ -57,6 +57,7 @@ mod lookup;
 mod maintenance;
 mod network_check;
 mod node_proofs;
+mod notifications;
 pub(crate) mod output;
 pub(crate) mod output_copies;
 mod overview;

@@ -9,8 +9,8 @@ use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, CostPreview, PackedSpec, Principal, Reply,
     ResolvedDependency, State, account_remark, check_buckets, check_cpu_quota, check_data,
     check_hard_budget, cost_preview, cpu_remark, data_remark, fit_to_site, if_submitted, never,
-    over_quota_remark, resolve_mounts, script_remark, sign_in_warning, with_account_secrets,
-    with_priority,
+    notify_remark, over_quota_remark, resolve_mounts, script_remark, sign_in_warning,
+    with_account_secrets, with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -98,7 +98,9 @@ pub(crate) async fn submit(
     let of_script = fitted.map(|spec| script_remark(&state, &spec)).unwrap_or_default();
     let of_data = data_remark(&state, request.principal()?, &args.spec);
     let of_user = sign_in_warning(&state, &request.principal()?.user, shared.env.clock.wall());
-    let remarks = [remark, of_script, of_data, of_quota, of_user.unwrap_or_default()];
+    let of_notify =
+        notify_remark(&state, &request.principal()?.user, &args.spec).unwrap_or_default();
+    let remarks = [remark, of_script, of_data, of_quota, of_user.unwrap_or_default(), of_notify];
     let outcome = admit(shared, request, state, vec![args]).await.pop();
     let mut submitted = outcome.unwrap_or_else(lost)?;
     submitted.remark = joined_remarks(remarks.into_iter().chain([submitted.remark]));

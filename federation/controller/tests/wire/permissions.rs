@@ -75,7 +75,7 @@ const CASES: &[Case] = &[
         name: "portal",
         role: UserRole::Gateway,
         accounts: &[],
-        rights: &[ANY_USER, "gateway.call sso.sign-in"],
+        rights: &[ANY_USER, "gateway.call sso.sign-in notify.events notify.jobs notify.budgets"],
     },
 ];
 

@@ -27,17 +27,7 @@ pub(crate) fn accounts(names: &[&str]) -> Vec<AccountId> {
 
 /// A request that changes nothing about the user.
 pub(crate) fn no_change(name: &str) -> UserSet {
-    UserSet {
-        user: user(name),
-        role: None,
-        accounts: None,
-        expires_at: None,
-        open_id: None,
-        known_keys_only: false,
-        removes_unix_name: false,
-        follows_groups: false,
-        unix_name: None,
-    }
+    UserSet::unchanged(user(name))
 }
 
 pub(crate) fn stale(method: Method, body: &[u8]) -> Vec<u8> {

@@ -37,6 +37,7 @@ impl Command {
         match self {
             Self::SetSso(it) if it.change.has_later_fields() => ClusterVersion::KEY_ROTATION,
             Self::SetBudget(it) if it.change.is_hard.is_some() => ClusterVersion::BILLING,
+            Self::UpdateUser(it) if it.change.sets_notifications() => ClusterVersion::BILLING,
             Self::UpdateUser(it) if it.change.follows_groups => ClusterVersion::KEY_ROTATION,
             Self::RemoveAccount(it) if it.listed_in > Revision(0) => ClusterVersion::TENANTS,
             Self::SetDataSet(it) if it.set.account.is_some() => ClusterVersion::TENANTS,

@@ -254,7 +254,7 @@ fn directory_principal(name: &UserId, user: Option<&User>) -> Principal {
 }
 
 /// The present rights of a user, whichever credential it uses.
-pub(super) fn principal_by_name(state: &State, name: &UserId) -> Option<Principal> {
+pub(crate) fn principal_by_name(state: &State, name: &UserId) -> Option<Principal> {
     let user = state.users.get(name);
     let mut keys = state.keys_of(&KeyHolder::User(name.clone()));
     if keys.any(|(_, record)| record.kind == KeyKind::Directory) {

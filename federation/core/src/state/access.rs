@@ -9,7 +9,9 @@ use specs::id::{CallId, ControllerId, KeyId, NodeId, Revision, UnixName, UserId}
 use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
-use specs::wire::client::{KeyKind, OpenIdIdentity, PersonProfile, UserRights, UserRole};
+use specs::wire::client::{
+    KeyKind, NotifyChannel, OpenIdIdentity, PersonProfile, UserRights, UserRole,
+};
 use specs::wire::revocation::{RevocationEntry, Revoked};
 
 use super::site::Sponsor;
@@ -44,6 +46,11 @@ specs::message! {
         1302 => sign_in_by: Option<Timestamp>,
         /// When it created its recent tokens. Empty below [`ClusterVersion::KEY_ROTATION`].
         1350 => token_creations: Vec<Timestamp>,
+        /// Overrides the profile's address. Empty below [`ClusterVersion::BILLING`], like the next
+        /// field.
+        1610 => email: String,
+        /// Counts only while the user is a gateway.
+        1611 => sends: Option<NotifyChannel>,
     }
 
     /// The names that a user had before its removal, or before a change of its Unix name.

@@ -28,6 +28,8 @@ pub fn user_view(state: &State, name: &UserId, user: &User) -> UserView {
         follows_groups: user.follows_groups,
         is_suspended: user.is_suspended,
         sign_in_by: user.sign_in_by,
+        email: user.email.clone(),
+        sends: user.sends,
         key_count: u32::try_from(keys.len()).unwrap_or(u32::MAX),
         keys,
     }

@@ -219,17 +219,7 @@ pub(super) fn ada() -> VerifiedClaims {
 }
 
 pub(super) fn unchanged(name: &str) -> UserSet {
-    UserSet {
-        user: name.parse().unwrap(),
-        role: None,
-        accounts: None,
-        expires_at: None,
-        open_id: None,
-        known_keys_only: false,
-        removes_unix_name: false,
-        follows_groups: false,
-        unix_name: None,
-    }
+    UserSet::unchanged(name.parse().unwrap())
 }
 
 #[track_caller]

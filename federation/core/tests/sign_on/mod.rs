@@ -7,6 +7,7 @@ mod expired_tokens;
 mod lab;
 mod leavers;
 mod names;
+mod notifications;
 mod providers;
 mod sessions;
 mod settings;

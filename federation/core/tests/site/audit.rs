@@ -36,17 +36,8 @@ fn add_user(name: &str, role: UserRole, key: KeyId) -> Command {
 }
 
 fn lower_ada() -> Command {
-    let change = UserSet {
-        user: "ada".parse().unwrap(),
-        role: Some(UserRole::Viewer),
-        accounts: None,
-        expires_at: None,
-        open_id: None,
-        known_keys_only: false,
-        removes_unix_name: false,
-        follows_groups: false,
-        unix_name: None,
-    };
+    let change =
+        UserSet { role: Some(UserRole::Viewer), ..UserSet::unchanged("ada".parse().unwrap()) };
     Command::UpdateUser(UpdateUser { change })
 }
 

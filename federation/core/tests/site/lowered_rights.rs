@@ -47,15 +47,9 @@ fn site_with(role: UserRole, names: &[&str], limit: Option<UserRole>) -> Site {
 
 fn set(site: &mut Site, role: Option<UserRole>, names: &[&str]) {
     let change = UserSet {
-        user: "ada".parse().unwrap(),
         role,
         accounts: Some(AccountList { accounts: accounts(names) }),
-        expires_at: None,
-        open_id: None,
-        known_keys_only: false,
-        removes_unix_name: false,
-        follows_groups: false,
-        unix_name: None,
+        ..UserSet::unchanged("ada".parse().unwrap())
     };
     assert_eq!(site.apply(Command::UpdateUser(UpdateUser { change })), Reply::Done);
 }

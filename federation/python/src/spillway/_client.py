@@ -56,13 +56,14 @@ class Client:
         workdir: StrPath | None = None,
         outputs: str | Iterable[str] = (),
         account: str | None = None,
+        notify: str | Iterable[str] = (),
         inherit: Mapping[str, str] | None = None,
     ) -> Job:
         """Submits a job file or a Kubernetes file, also as a dict, or a script with its arguments.
 
         The job starts in a copy of the folder `upload`, to which the paths in `spec.inputs` refer. Submissions with
-        the same `request_id` and content create one job. `env`, `workdir`, `outputs` and `account` are the flags of
-        `job run`. Returns a `JobArray` for an array.
+        the same `request_id` and content create one job. `env`, `workdir`, `outputs`, `account` and `notify` are the
+        flags of `job run`. Returns a `JobArray` for an array.
 
         A script with `#SBATCH` lines is submitted from the current directory. It inherits the variables in `inherit`,
         which defaults to `os.environ`.
@@ -72,6 +73,7 @@ class Client:
             "env": dict(env or {}),
             "workdir": None if workdir is None else str(Path(workdir).absolute()),
             "outputs": [outputs] if isinstance(outputs, str) else list(outputs),
+            "notify": [notify] if isinstance(notify, str) else list(notify),
             "account": account,
         }
         packing = nullcontext() if upload is None else packed(upload_entries(upload_root(upload)), self.max_upload)

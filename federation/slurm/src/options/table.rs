@@ -14,7 +14,6 @@ const PYXIS: Treatment = Passed("refused without Pyxis");
 const BINDING: Treatment = Ignored("tasks are not bound to cores or memory");
 const JOB_MEMORY: Treatment = Ignored("steps share the memory of their job");
 const LIMITS: Treatment = Ignored("resource limits come from the node; `ulimit` changes them");
-const MAIL: Treatment = Ignored("Spillway sends no mail");
 const MESSAGES: Treatment = Ignored("it only affects Slurm's messages");
 const NODE_LOSS: Treatment = Ignored("a job that loses a node is restarted");
 const OF_BCAST: Treatment = Ignored("it only applies to `--bcast`");
@@ -149,8 +148,12 @@ pub const OPTIONS: &[OptionRow] = &[
     ),
     srun(Flag::switch("label l"), AS_SLURM),
     each(Flag::valued("licenses L"), PASSED, OF_JOB),
-    both(Flag::valued("mail-type"), MAIL),
-    both(Flag::valued("mail-user"), MAIL),
+    each(
+        Flag::valued("mail-type"),
+        Honoured("without `ARRAY_TASKS`, `STAGE_OUT` and `TIME_LIMIT_50` to `_90`"),
+        OF_JOB,
+    ),
+    each(Flag::valued("mail-user"), Ignored("messages go to the submitter's own address"), OF_JOB),
     each(
         Flag::valued("mcs-label"),
         Refused("use `--exclusive` to keep other jobs off the nodes"),

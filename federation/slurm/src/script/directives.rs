@@ -212,7 +212,7 @@ impl Directives {
     fn add(&mut self, given: Given, origin: Origin) {
         let name = given.name;
         let group = ALTERNATIVES.into_iter().find(|group| group.contains(&name));
-        let accumulates = crate::pyxis::LISTS.contains(&name);
+        let accumulates = name == "mail-type" || crate::pyxis::LISTS.contains(&name);
         for replaced in group.unwrap_or(&[name]).iter().filter(|_| !accumulates) {
             self.remove(replaced);
         }

@@ -82,6 +82,7 @@ pub(super) fn describe(submission: &Submission<'_>, directives: &mut Directives)
     set_queueing(submission, directives, &mut script, spec);
     set_paths(submission, directives, spec);
     set_cluster_options(directives, spec);
+    spec.notify = mail_events(directives);
     spec.run.env = variables(submission, directives);
     spec.slurm.script = Some(script);
     file
@@ -143,6 +144,27 @@ fn set_queueing(
         Some(..0) => directives.ignore("a negative --nice".into()),
         Some(0) | None => {}
     }
+}
+
+/// No value is an error, so that a mistake in it does not keep a script from running.
+fn mail_events(directives: &mut Directives) -> Option<OneOrMany> {
+    let given = directives.all().filter(|given| given.name == "mail-type");
+    let list = Vec::from_iter(given.map(|given| given.text().to_ascii_uppercase())).join(",");
+    let mut events = Vec::new();
+    for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
+        match word {
+            "NONE" => events.clear(),
+            "ALL" => events.extend(["start", "end", "fail", "requeue", "dependency"]),
+            "BEGIN" => events.push("start"),
+            "END" => events.push("end"),
+            "FAIL" => events.push("fail"),
+            "REQUEUE" => events.push("requeue"),
+            "INVALID_DEPEND" => events.push("dependency"),
+            "TIME_LIMIT" => events.push("time-limit"),
+            _ => directives.ignore(format!("--mail-type={}", word.escape_debug())),
+        }
+    }
+    (!events.is_empty()).then(|| OneOrMany::One(events.join(",")))
 }
 
 fn niceness(text: &str) -> Result<i64, String> {

@@ -192,10 +192,10 @@ fn file_names_that_slurm_takes_literally_are_accepted() {
 
 #[test]
 fn one_list_names_all_that_is_ignored() {
-    let job = submit("#SBATCH --mail-type=END\nsrun --cpu_bind=$B a\n#SBATCH --bogus", "").unwrap();
+    let job = submit("#SBATCH --mail-user=ada\nsrun --cpu_bind=$B a\n#SBATCH --bogus", "").unwrap();
     assert_eq!(
         job.ignored,
-        ["--mail-type", "directives after the first command", "srun --cpu-bind"]
+        ["--mail-user", "directives after the first command", "srun --cpu-bind"]
     );
 }
 
@@ -266,4 +266,14 @@ fn nesting_and_expansion_are_bounded() {
     for part in ["$(", "a=(", "\"`", "A=\"-l $A $A\"\n", "eval ", "<<é\\"] {
         assert_eq!(warnings(&format!("seff\n{}", part.repeat(2_000))).len(), 1, "{part}");
     }
+}
+
+#[test]
+fn mail_types_accumulate_and_unknown_ones_are_ignored() {
+    let text = header(&["--mail-type=begin,ARRAY_TASKS", "--mail-type Fail,,bogus"]);
+    let job = submit(&text, "--mail-type=TIME_LIMIT").unwrap();
+    assert_eq!(format!("{:?}", job.spec.notify_events()), "[Start, Fail, TimeLimit]");
+    assert_eq!(job.ignored, ["--mail-type=ARRAY_TASKS", "--mail-type=BOGUS"]);
+    assert_eq!(job.spec.since(), spec(&["--mail-type="]).since());
+    assert_eq!(submit(&text, "--mail-type=NONE").unwrap().spec.notify, 0);
 }

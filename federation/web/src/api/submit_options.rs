@@ -10,7 +10,7 @@ use serde::Deserialize;
 use specs::job::JobSpec;
 use specs::job::buckets::is_url;
 use specs::job::files::normalize;
-use specs::jobfile::{self, JobFileError, RawInput, RawJobFile, RawOutputs};
+use specs::jobfile::{self, JobFileError, OneOrMany, RawInput, RawJobFile, RawOutputs};
 
 use crate::error::{ApiError, ApiResult};
 
@@ -30,6 +30,8 @@ pub(crate) struct SubmitOptions {
     outputs: Vec<String>,
     /// The account to charge, as `--account`.
     account: Option<String>,
+    /// The events at which the caller gets a message, as `--notify`.
+    notify: Vec<String>,
     caller: ScriptCaller,
     /// The caller's time zone in seconds east of UTC, for `#SBATCH --begin`.
     utc_offset_seconds: i32,
@@ -73,7 +75,7 @@ impl RequestSettings {
 
 impl ClientSettings for RequestSettings {
     fn convert_file(&self, mut file: RawJobFile) -> Result<JobSpec, JobFileError> {
-        let SubmitOptions { env, workdir, outputs, account, .. } = &self.options;
+        let SubmitOptions { env, workdir, outputs, account, notify, .. } = &self.options;
         file.spec.run.env.extend(env.clone());
         if let Some(workdir) = workdir {
             file.spec.run.workdir.clone_from(workdir);
@@ -83,6 +85,9 @@ impl ClientSettings for RequestSettings {
         }
         if account.is_some() {
             file.spec.account.clone_from(account);
+        }
+        if !notify.is_empty() {
+            file.spec.notify = Some(OneOrMany::Many(notify.clone()));
         }
         confine_inputs(&mut file, self.has_archive)?;
         JobSpec::try_from(file)
@@ -118,7 +123,7 @@ impl Overrides for RequestSettings {
     }
 
     fn flag_for(&self, path: &jobfile::Path) -> Option<String> {
-        let SubmitOptions { env, workdir, outputs, account, .. } = &self.options;
+        let SubmitOptions { env, workdir, outputs, account, notify, .. } = &self.options;
         if let Some(name) = env.keys().find(|it| *path == jobfile::Path::of("spec.run.env").key(it))
         {
             return Some(format!("`env.{name}`"));
@@ -127,6 +132,7 @@ impl Overrides for RequestSettings {
             "spec.run.workdir" if workdir.is_some() => "workdir",
             "spec.outputs" if !outputs.is_empty() => "outputs",
             "spec.account" if account.is_some() => "account",
+            "spec.notify" if !notify.is_empty() => "notify",
             _ => return None,
         };
         Some(format!("`{option}`"))

@@ -20,6 +20,12 @@ crate::enumeration! {
         5 => Gateway = "gateway",
     }
 
+    /// How a sender delivers notifications.
+    pub enum NotifyChannel {
+        1 => Mail = "mail",
+        2 => Webhook = "webhook",
+    }
+
     /// How a key came to be recorded.
     pub enum KeyKind {
         /// By a login, an enrolment or `controller add`.
@@ -128,6 +134,10 @@ crate::message! {
         8 => removes_unix_name: bool,
         /// Ends the rights that an admin has set. The next sign-in derives them from the groups.
         1300 => follows_groups: bool,
+        /// An empty text removes the address.
+        1610 => email: Option<String>,
+        /// Makes a gateway a sender of notifications.
+        1611 => sends: Option<NotifyChannel>,
     }
 
     pub struct UserChanged {
@@ -183,6 +193,9 @@ crate::message! {
         1302 => is_suspended: bool,
         /// It loses them at this time, unless it signs in before.
         1303 => sign_in_by: Option<Timestamp>,
+        /// The address that an admin has set; usually empty.
+        1610 => email: String,
+        1611 => sends: Option<NotifyChannel>,
     }
 
     pub struct UserViews {
@@ -232,5 +245,38 @@ crate::message! {
         2 => controllers: Vec<ControllerId>,
         3 => nodes: Vec<NodeId>,
         4 => peers: Vec<SiteId>,
+    }
+}
+
+impl UserSet {
+    #[must_use]
+    pub fn unchanged(user: UserId) -> Self {
+        Self {
+            user,
+            role: None,
+            accounts: None,
+            expires_at: None,
+            open_id: None,
+            known_keys_only: false,
+            unix_name: None,
+            removes_unix_name: false,
+            follows_groups: false,
+            email: None,
+            sends: None,
+        }
+    }
+
+    #[must_use]
+    pub fn sets_notifications(&self) -> bool {
+        self.email.is_some() || self.sends.is_some()
+    }
+}
+
+impl UserView {
+    /// The address that an admin has set, or else that of the last sign-in.
+    #[must_use]
+    pub fn address(&self) -> Option<&String> {
+        let provided = self.profile.iter().map(|profile| &profile.email);
+        [&self.email].into_iter().chain(provided).find(|address| !address.is_empty())
     }
 }

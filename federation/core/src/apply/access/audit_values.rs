@@ -525,6 +525,8 @@ impl AuditAttributes {
         self.set_some("expires_ms", user.rights.expires_at);
         self.set("known_keys_only", !user.rights.accepts_unknown_keys);
         self.set_some("unix_name", user.unix_name.as_ref());
+        self.set_some("email", Some(&user.email).filter(|email| !email.is_empty()));
+        self.set_some("sends", user.sends);
         self.set_some("oidc_issuer", user.open_id.as_ref().map(|it| &it.issuer));
         self.set_some("oidc_subject", user.open_id.as_ref().map(|it| &it.subject));
         if user.follows_groups && state.version >= ClusterVersion::KEY_ROTATION {

@@ -182,15 +182,9 @@ fn update_user(
         return Ok(());
     }
     let change = UserSet {
-        user: command.user.clone(),
         role: Some(role),
         accounts: Some(AccountList { accounts }),
-        expires_at: None,
-        open_id: None,
-        known_keys_only: false,
-        unix_name: None,
-        removes_unix_name: false,
-        follows_groups: false,
+        ..UserSet::unchanged(command.user.clone())
     };
     if let Reply::Refused(fault) = users::update(state, fx, &UpdateUser { change }) {
         return Err(fault);

@@ -13,6 +13,7 @@ use specs::id::{AccountId, JobId, KeyId, Revision, UserId};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::client::{KeyKind, OpenIdIdentity, UserRights, UserRole, UserSet};
+use specs::wire::notification::is_email_address;
 use specs::wire::revocation::{LoweredUser, Revoked, RevokedKey};
 
 use super::{keys, revocations};
@@ -62,6 +63,8 @@ pub(super) fn first_admin(created: Revision, created_at: Timestamp) -> User {
         is_suspended: false,
         sign_in_by: None,
         token_creations: Vec::new(),
+        email: String::new(),
+        sends: None,
     }
 }
 
@@ -87,6 +90,8 @@ pub(crate) fn add(state: &mut State, fx: &mut Effects, command: &AddUser) -> Rep
         is_suspended: false,
         sign_in_by: None,
         token_creations: Vec::new(),
+        email: String::new(),
+        sends: None,
     };
     state.agreed.users.insert(name.clone(), user);
     create_accounts(state, fx, &command.rights.accounts);
@@ -167,6 +172,7 @@ pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) 
     let Some(old) = state.users.get(name).cloned() else { return Reply::Refused(no_user(name)) };
     let rights = changed_rights(&old.rights, change);
     let mut checked = check_open_id(change.open_id.as_ref());
+    checked = checked.and_then(|()| check_notifications(change, rights.role));
     if rights.role != old.rights.role || rights.accounts != old.rights.accounts {
         checked = checked.and_then(|()| check_rights(&rights));
     }
@@ -192,6 +198,8 @@ pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) 
         record_former_name(state, name);
     }
     let mut user = User { rights: rights.clone(), open_id, changed, unix_name, ..old.clone() };
+    user.email = change.email.clone().unwrap_or(user.email);
+    user.sends = change.sends.or(user.sends);
     let suspension = if has_suspensions { set_origin(&mut user, &old, change) } else { None };
     state.agreed.users.insert(name.clone(), user);
     if change.accounts.is_some() {
@@ -208,6 +216,17 @@ pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) 
     revoked.extend(suspension);
     revocations::revoke(state, fx, revoked, None);
     Reply::Done
+}
+
+fn check_notifications(change: &UserSet, role: UserRole) -> Result<(), Fault> {
+    if change.email.as_ref().is_some_and(|text| !text.is_empty() && !is_email_address(text)) {
+        return Err(invalid("the e-mail address is not of the form ada@example.org".into()));
+    }
+    if change.sends.is_some() && role != UserRole::Gateway {
+        return Err(invalid("only a gateway sends notifications".into())
+            .with_hint("`federation user add NAME --role gateway --sends CHANNEL` adds a sender"));
+    }
+    Ok(())
 }
 
 /// Checks a change between rights from groups and rights that an admin has set.

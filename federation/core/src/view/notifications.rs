@@ -1,0 +1,152 @@
+//! The jobs and budgets that the sender of notifications reads, and their recipients.
+
+use alloc::format;
+use alloc::string::String;
+
+use specs::id::{AccountId, Epoch, UserId};
+use specs::job::JobSpec;
+use specs::job::notify::NotifyEvent;
+use specs::unit::{Millis, Timestamp};
+use specs::usage::Budget;
+use specs::version::ClusterVersion;
+use specs::wire::agent::{Cause, Outcome};
+use specs::wire::client::{NotifyChannel, UserRole};
+use specs::wire::listing::JobStatus;
+use specs::wire::notification::{LowBudget, Recipient, WatchedJob, WatchedState, is_email_address};
+
+use super::client::job_view;
+use super::redaction::Redaction;
+use crate::rules::access::{Principal, principal_by_name};
+use crate::rules::group_rights::check_member;
+use crate::rules::metering::budgets::period_of;
+use crate::state::access::User;
+use crate::state::{Job, State};
+
+const REASON_CHARS_MAX: usize = 500;
+/// The used share from which a budget is reported.
+const LOW_PERCENT: u64 = 90;
+/// For this long into a month, the leader's count may still be that of the month before.
+const RENEWAL_SPAN: Millis = Millis(15_000);
+
+/// None unless the user sends notifications.
+#[must_use]
+pub fn sender_channel(user: &User) -> Option<NotifyChannel> {
+    user.sends.filter(|_| user.rights.role == UserRole::Gateway)
+}
+
+/// None for a job that requests no message.
+#[must_use]
+pub fn watched_job(state: &State, job: &Job, at: Timestamp) -> Option<WatchedJob> {
+    if job.spec.notify() == 0 {
+        return None;
+    }
+    let owner = owner_of(state, job);
+    let mut view = job_view(state, job, None);
+    if let Some(owner) = &owner {
+        view = Redaction::new(state, owner).job(view);
+    }
+    let started = job.attempts.iter().rev().filter(|it| it.started_at != Timestamp::ZERO);
+    let mut requeued = started.clone().filter(|it| it.epoch < job.epoch || job.is_queued());
+    let stalled = requeued
+        .clone()
+        .find(|it| it.outcome.as_ref().and_then(Outcome::cause) == Some(Cause::Stalled));
+    Some(WatchedJob {
+        status: JobStatus::from(&view),
+        name: view.spec.name().into(),
+        account: job.account(),
+        admitted_in: job.order,
+        array: view.spec.array,
+        array_index: job.array_index,
+        notify: view.spec.notify,
+        state: watched_state(job),
+        reason: view.reason.chars().take(REASON_CHARS_MAX).collect(),
+        host: view.host,
+        started_at: started.map(|attempt| attempt.started_at).next(),
+        ended_at: job.has_ended().then_some(view.finished_at),
+        requeued: requeued.next().map_or(Epoch(0), |attempt| attempt.epoch),
+        stalled: stalled.map_or(Epoch(0), |attempt| attempt.epoch),
+        recipient: owner.and_then(|it| recipient(&it.user, state.users.get(&it.user)?, at)),
+        script_number: view.spec.script.as_ref().map(|script| script.first_number),
+    })
+}
+
+/// None while enough is left.
+#[must_use]
+pub fn low_budget(
+    state: &State,
+    account: &AccountId,
+    budget: Budget,
+    at: Timestamp,
+) -> Option<LowBudget> {
+    let period_start = period_of(&budget, at).start;
+    let is_renewing = budget.since.is_none() && at.before(RENEWAL_SPAN) < period_start;
+    if is_renewing || budget.used_percent() < LOW_PERCENT {
+        return None;
+    }
+    let users = state.users.iter();
+    let members =
+        users.filter(|(_, it)| it.rights.accounts.iter().any(|own| is_related(own, account)));
+    let purges = account.line().filter_map(|it| state.purges.get(&it).copied());
+    Some(LowBudget {
+        account: account.clone(),
+        budget,
+        period_start,
+        purged_in: purges.max().unwrap_or_default(),
+        recipients: members.filter_map(|(name, user)| recipient(name, user, at)).collect(),
+    })
+}
+
+/// Why a requested message will not reach the submitter. The client reports an older site.
+#[must_use]
+pub fn notify_remark(state: &State, submitter: &UserId, spec: &JobSpec) -> Option<String> {
+    if spec.notify == 0 || state.version < ClusterVersion::BILLING {
+        return None;
+    }
+    let Some(channel) = state.users.values().filter_map(sender_channel).max() else {
+        return Some("you get no message, because this site has no sender of notifications".into());
+    };
+    if channel == NotifyChannel::Mail && state.users.get(submitter).and_then(address).is_none() {
+        return Some(format!(
+            "you get no message until an admin sets your address: \
+             `federation user set {submitter} --email ADDRESS`"
+        ));
+    }
+    let names_stall = NotifyEvent::Stall.is_in(spec.notify)
+        && spec.notify != NotifyEvent::set_of(NotifyEvent::ALL);
+    (names_stall && spec.progress.is_none())
+        .then(|| "a stall is detected only with --progress-within (`spec.progress`)".into())
+}
+
+/// A user of a subaccount spends the budget, and a user of an ancestor oversees it.
+fn is_related(own: &AccountId, account: &AccountId) -> bool {
+    own.is_within(account) || account.is_within(own)
+}
+
+fn owner_of(state: &State, job: &Job) -> Option<Principal> {
+    let principal = principal_by_name(state, &UserId::new(&job.submitter).ok()?)?;
+    (principal.owns(job) && principal.sees(state, job)).then_some(principal)
+}
+
+/// None for a user whose access has ended.
+fn recipient(name: &UserId, user: &User, at: Timestamp) -> Option<Recipient> {
+    check_member(name, user, at).ok()?;
+    let email = address(user).cloned().unwrap_or_default();
+    let is_valid = user.rights.expires_at.is_none_or(|end| at < end);
+    is_valid.then(|| Recipient { user: name.clone(), email })
+}
+
+fn address(user: &User) -> Option<&String> {
+    let provided = user.profile.iter().map(|profile| &profile.email);
+    [&user.email].into_iter().chain(provided).find(|text| is_email_address(text))
+}
+
+fn watched_state(job: &Job) -> WatchedState {
+    if !job.has_ended() {
+        return WatchedState::Active;
+    }
+    if job.has_succeeded() {
+        return WatchedState::Succeeded;
+    }
+    let is_cancelled = job.cancel || job.attempts.last().is_some_and(|it| it.has_cancelled_itself);
+    if is_cancelled { WatchedState::Cancelled } else { WatchedState::Failed }
+}

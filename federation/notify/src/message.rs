@@ -1,0 +1,124 @@
+//! The texts of messages.
+
+use federation_client::display::{moment, span};
+use federation_client::documents::job::{cause_text, status_word};
+use specs::id::{AccountId, JobId, SiteId};
+use specs::job::notify::NotifyEvent;
+use specs::unit::Millis;
+use specs::wire::notification::{LowBudget, Recipient, WatchedJob, WatchedState};
+
+specs::message! {
+    #[derive(Default)]
+    pub struct Notification {
+        /// Unique at the site, and the same for a repetition.
+        1 => id: String,
+        2 => event: String,
+        3 => subject: String,
+        4 => body: String,
+        5 => recipients: Vec<Recipient>,
+        6 => job: Option<JobId>,
+        7 => account: Option<AccountId>,
+    }
+}
+
+impl Notification {
+    /// The subject as one line.
+    pub(crate) fn title(&self, site: &SiteId) -> String {
+        format!("[{site}] {}", one_line(&self.subject))
+    }
+
+    /// A message about one job. `happening` continues the subject, as in "has started".
+    pub(crate) fn of_job(job: &WatchedJob, event: NotifyEvent, happening: &str) -> Self {
+        let index = if job.array > 1 { format!("[{}]", job.array_index) } else { String::new() };
+        let is_repeatable = matches!(event, NotifyEvent::Stall | NotifyEvent::Requeue);
+        let epoch = if event == NotifyEvent::Stall { job.stalled } else { job.requeued };
+        let attempt = if is_repeatable { format!(".{}", epoch.0) } else { String::new() };
+        Self {
+            id: format!("{}.{event}{attempt}", job.id()),
+            event: event.to_string(),
+            subject: format!("Job {}{index} {happening}", job.name),
+            body: job_details(job),
+            recipients: job.recipient.iter().cloned().collect(),
+            job: Some(job.id()),
+            account: Some(job.account.clone()),
+        }
+    }
+
+    /// The end of a job, or of an array with these elements. If one has failed, `job` has.
+    pub(crate) fn of_end(job: &WatchedJob, elements: &[WatchedState]) -> Self {
+        let (event, happening) = match job.state {
+            WatchedState::Failed => (NotifyEvent::Fail, failure_text(job)),
+            WatchedState::Cancelled => (NotifyEvent::End, "was cancelled".into()),
+            WatchedState::Active | WatchedState::Succeeded => {
+                (NotifyEvent::End, "has succeeded".into())
+            }
+        };
+        let mut message = Self::of_job(job, event, &happening);
+        if job.array == 1 {
+            return message;
+        }
+        let counts = WatchedState::ALL.iter().filter_map(|state| {
+            let count = elements.iter().filter(|element| *element == state).count();
+            (count > 0).then(|| format!("{count} {state}"))
+        });
+        let counts = Vec::from_iter(counts).join(", ");
+        message.body =
+            format!("The array has {} jobs. {}:\n\n{}", job.array, message.subject, message.body);
+        message.subject = format!("Array {} has ended: {counts}", job.name);
+        message
+    }
+
+    /// The id changes with the period, with the limits, and when the budget is spent.
+    pub(crate) fn of_budget(low: &LowBudget) -> Self {
+        let LowBudget { account, budget, period_start, purged_in, recipients } = low;
+        let percent = budget.used_percent();
+        let event = if percent < 100 { "budget-low" } else { "budget-spent" };
+        let effect =
+            if budget.is_hard { "running jobs are stopped" } else { "no further job starts" };
+        let limits = [budget.gpu_micros, budget.nano_euros].map(|it| it.unwrap_or(0).to_string());
+        Self {
+            id: format!("{account}.{purged_in}.{}.{}.{event}", period_start.0, limits.join(".")),
+            event: event.into(),
+            subject: format!("Account {account} has used {percent} % of its budget"),
+            body: format!(
+                "Budget: {}\nUsed: {}\n\nWhen it is spent, {effect}. An operator can raise it.\n",
+                budget.limits_text(),
+                budget.used_text()
+            ),
+            recipients: recipients.clone(),
+            job: None,
+            account: Some(account.clone()),
+        }
+    }
+}
+
+fn failure_text(job: &WatchedJob) -> String {
+    let cause = cause_text(job.status.cause_number).filter(|cause| *cause != "exit");
+    match (cause, job.status.exit_code) {
+        (Some(cause), _) => format!("has failed ({cause})"),
+        (None, Some(code)) => format!("has failed with exit code {code}"),
+        (None, None) => format!("has failed ({})", status_word(&job.status)),
+    }
+}
+
+fn job_details(job: &WatchedJob) -> String {
+    let times = job.started_at.zip(job.ended_at);
+    let facts = [
+        ("Job", Some(job.id().to_string())),
+        ("Slurm job id", job.script_number.map(|number| number.to_string())),
+        ("Account", Some(job.account.to_string())),
+        ("State", Some(status_word(&job.status).into())),
+        ("Exit code", job.status.exit_code.map(|code| code.to_string())),
+        ("Reason", Some(one_line(&job.reason)).filter(|reason| !reason.is_empty())),
+        ("Site", job.host.as_ref().map(ToString::to_string)),
+        ("Started", job.started_at.map(moment)),
+        ("Ended", job.ended_at.map(moment)),
+        ("Run time", times.map(|(start, end)| span(Millis(end.0.saturating_sub(start.0))))),
+    ];
+    let lines = facts.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}\n", text?)));
+    format!("{}\nfederation job logs {}\n", String::from_iter(lines), job.id())
+}
+
+fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

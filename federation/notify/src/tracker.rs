@@ -1,0 +1,169 @@
+//! Derives messages from views of jobs, which may repeat and may skip states.
+//!
+//! A submission has a watch until all its jobs have ended. So one that was admitted up to `revision`
+//! and has no watch is over, and neither a clock nor a list of sent messages is needed.
+
+use std::collections::BTreeMap;
+
+use specs::codec::Blob;
+use specs::id::{AccountId, Epoch, Revision};
+use specs::job::notify::NotifyEvent;
+use specs::wire::agent::Cause;
+use specs::wire::notification::{LowBudget, WatchedJob, WatchedJobsQuery, WatchedState};
+
+use crate::message::Notification;
+
+specs::message! {
+    #[derive(Default)]
+    pub struct Tracker {
+        /// All changes up to here are known. Zero until the first listing is complete.
+        1 => revision: Revision,
+        /// The ends of this many archived jobs are known.
+        2 => archived: u64,
+        3 => watches: BTreeMap<Revision, Watch>,
+        /// The id of each account's last message.
+        4 => budgets: BTreeMap<AccountId, String>,
+    }
+
+    #[derive(Default)]
+    pub struct Watch {
+        1 => elements: BTreeMap<u32, WatchedState>,
+        2 => has_started: bool,
+        3 => requeued: Epoch,
+        4 => stalled: Epoch,
+        /// The events that the ends of its jobs amount to, as a bit set.
+        5 => end_events: u32,
+        /// The job that the last message describes: the first failed one, or else the first one.
+        6 => example: Option<Box<WatchedJob>>,
+    }
+}
+
+impl Tracker {
+    pub(crate) fn is_new(&self) -> bool {
+        self.revision == Revision(0)
+    }
+
+    /// Forgets the active jobs, because some may be gone. The whole listing has to be handled before
+    /// the next [`Self::advance`].
+    pub(crate) fn begin_listing(&mut self) -> WatchedJobsQuery {
+        for watch in self.watches.values_mut() {
+            watch.elements.retain(|_, state| *state != WatchedState::Active);
+        }
+        let oldest = self.watches.keys().next().copied().unwrap_or(self.revision);
+        WatchedJobsQuery {
+            admitted_from: oldest.min(self.revision),
+            archived: if self.is_new() { u64::MAX } else { self.archived },
+            revision: if self.is_new() { Revision(u64::MAX) } else { self.revision },
+            after: Blob::default(),
+        }
+    }
+
+    pub(crate) fn handle_job(&mut self, job: WatchedJob) -> Vec<Notification> {
+        let is_over =
+            job.admitted_in <= self.revision && !self.watches.contains_key(&job.admitted_in);
+        // A restore can make an ended job active again.
+        if is_over && job.state != WatchedState::Active {
+            return Vec::new();
+        }
+        let is_wanted = !self.is_new() && job.recipient.is_some();
+        let watch = self.watches.entry(job.admitted_in).or_default();
+        let messages = watch.handle_progress(&job);
+        watch.handle_state(job);
+        if is_wanted { messages } else { Vec::new() }
+    }
+
+    /// Records that all changes up to `revision` were handled, and reports the ended submissions.
+    pub(crate) fn advance(&mut self, revision: Revision) -> Vec<Notification> {
+        let is_history = self.is_new();
+        self.revision = revision;
+        let mut messages = Vec::new();
+        self.watches.retain(|admitted_in, watch| {
+            let is_active = watch.elements.values().any(|state| *state == WatchedState::Active);
+            let is_open = is_active || *admitted_in > revision;
+            if !is_open && !is_history {
+                messages.extend(watch.end_message());
+            }
+            is_open
+        });
+        messages
+    }
+
+    pub(crate) fn handle_budget(&mut self, low: &LowBudget) -> Option<Notification> {
+        let message = Notification::of_budget(low);
+        let last = self.budgets.entry(low.account.clone()).or_default();
+        // An estimate can fall below the limit again.
+        if *last == message.id || last.replace(".budget-spent", ".budget-low") == message.id {
+            return None;
+        }
+        last.clone_from(&message.id);
+        Some(message)
+    }
+}
+
+impl Watch {
+    /// An array reports only its first event of each kind.
+    fn handle_progress(&mut self, job: &WatchedJob) -> Vec<Notification> {
+        let mut messages = Vec::new();
+        if job.started_at.is_some() && !self.has_started && NotifyEvent::Start.is_in(job.notify) {
+            self.has_started = true;
+            messages.push(Notification::of_job(job, NotifyEvent::Start, "has started"));
+        }
+        if is_later(job, job.stalled, self.stalled) && NotifyEvent::Stall.is_in(job.notify) {
+            self.stalled = job.stalled;
+            self.requeued = self.requeued.max(job.stalled);
+            messages.push(Notification::of_job(
+                job,
+                NotifyEvent::Stall,
+                "has stalled, and was queued again",
+            ));
+        }
+        if is_later(job, job.requeued, self.requeued) && NotifyEvent::Requeue.is_in(job.notify) {
+            self.requeued = job.requeued;
+            messages.push(Notification::of_job(job, NotifyEvent::Requeue, "was queued again"));
+        }
+        messages
+    }
+
+    fn handle_state(&mut self, job: WatchedJob) {
+        self.elements.insert(job.array_index, job.state);
+        if job.state == WatchedState::Active {
+            return;
+        }
+        self.end_events |= end_events(&job);
+        match &mut self.example {
+            Some(example) if rank(example) < rank(&job) => example.recipient = job.recipient,
+            Some(_) | None => self.example = Some(Box::new(job)),
+        }
+    }
+
+    fn end_message(&self) -> Option<Notification> {
+        let job = self.example.as_deref()?;
+        let is_wanted = job.notify & self.end_events != 0 && job.recipient.is_some();
+        let elements = Vec::from_iter(self.elements.values().copied());
+        is_wanted.then(|| Notification::of_end(job, &elements))
+    }
+}
+
+fn is_later(job: &WatchedJob, attempt: Epoch, reported: Epoch) -> bool {
+    attempt > reported && (job.array == 1 || reported == Epoch(0))
+}
+
+fn rank(job: &WatchedJob) -> (bool, u32) {
+    (job.state != WatchedState::Failed, job.array_index)
+}
+
+fn end_events(job: &WatchedJob) -> u32 {
+    if job.state != WatchedState::Failed {
+        return NotifyEvent::End.bit();
+    }
+    let special = match Cause::from_number(job.status.cause_number) {
+        Some(Cause::Stalled) => NotifyEvent::Stall,
+        Some(Cause::TimeLimit) => NotifyEvent::TimeLimit,
+        Some(Cause::Dependency) => NotifyEvent::Dependency,
+        Some(_) | None => NotifyEvent::Fail,
+    };
+    NotifyEvent::set_of(&[NotifyEvent::End, NotifyEvent::Fail, special])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,81 @@
+//! Delivery as JSON over HTTP. The URL may be a secret, so no error names more than its host.
+
+use std::time::Duration;
+
+use fabric_daemon::http_client;
+use federation_client::{ClientError, ClientResult};
+use serde_json::{Value, json};
+use specs::id::SiteId;
+use ureq::Agent;
+use ureq::http::{HeaderValue, Uri, header};
+
+use crate::message::Notification;
+use crate::outbox::DeliveryError;
+
+const REQUEST_SPAN: Duration = Duration::from_secs(30);
+/// One message can cause these statuses, and must not block the others.
+const REFUSALS: [u16; 5] = [400, 409, 413, 422, 500];
+
+pub struct Webhook {
+    agent: Agent,
+    uri: Uri,
+    authorization: Option<HeaderValue>,
+}
+
+impl Webhook {
+    /// # Errors
+    /// The URL or the bearer token is invalid.
+    pub fn new(url: &str, token: Option<&str>) -> ClientResult<Self> {
+        let uri = url.parse::<Uri>().ok().filter(is_protected).ok_or_else(|| {
+            ClientError::usage("the webhook's URL is invalid")
+                .with_hint("it begins with https://, or with http:// for this machine")
+        })?;
+        let authorization = token.map(|token| HeaderValue::from_str(&format!("Bearer {token}")));
+        let authorization = authorization
+            .transpose()
+            .map_err(|_| ClientError::usage("the webhook's token is not one line of text"))?;
+        Ok(Self { agent: http_client::agent(&uri, REQUEST_SPAN), uri, authorization })
+    }
+
+    pub(crate) fn send(&self, site: &SiteId, message: &Notification) -> Result<(), DeliveryError> {
+        let host = self.uri.host().unwrap_or_default();
+        let mut request = self.agent.post(self.uri.clone()).content_type("application/json");
+        if let Some(value) = &self.authorization {
+            request = request.header(header::AUTHORIZATION, value.clone());
+        }
+        let response = request.send(document(site, message).to_string());
+        let status = response
+            .map_err(|error| DeliveryError::Unavailable(format!("{host}: {error}")))?
+            .status();
+        if status.is_success() {
+            return Ok(());
+        }
+        let reason = format!("{host} has answered {status}");
+        if REFUSALS.contains(&status.as_u16()) {
+            return Err(DeliveryError::Refused(reason));
+        }
+        Err(DeliveryError::Unavailable(reason))
+    }
+}
+
+fn is_protected(uri: &Uri) -> bool {
+    let is_local = uri.host().is_some_and(http_client::is_loopback);
+    uri.scheme_str() == Some("https") || (uri.scheme_str() == Some("http") && is_local)
+}
+
+/// Chat services render `text` as markup, so it has none of a job's free text.
+fn document(site: &SiteId, message: &Notification) -> Value {
+    let recipients = message.recipients.iter().map(|it| {
+        json!({ "user": it.user.as_str(), "email": Some(&it.email).filter(|it| !it.is_empty()) })
+    });
+    json!({
+        "id": format!("{site}.{}", message.id),
+        "event": message.event,
+        "site": site.as_str(),
+        "text": message.title(site),
+        "details": message.body,
+        "job": message.job.map(|id| id.to_string()),
+        "account": message.account.as_ref().map(ToString::to_string),
+        "recipients": Vec::from_iter(recipients),
+    })
+}
