@@ -119,7 +119,7 @@ pub fn over_quota_remark(state: &State, job: &Job) -> Option<String> {
     let mut idle = state.clone();
     idle.used = Index::default();
     let QuotaExceeded::Account { account, class, max, asked, has_unused, .. } =
-        binding_limit(&idle, job, &spec)?
+        binding_limit(&idle, job, &spec).filter(QuotaExceeded::is_permanent)?
     else {
         return None;
     };
