@@ -12,4 +12,5 @@ mod sign_on;
 mod site;
 mod site_selection;
 mod snapshot_chunks;
+mod unused_reservations;
 mod usage;

@@ -122,8 +122,14 @@ pub(crate) fn charged(state: &State, reservation: &Reservation, at: Timestamp) -
     let is_free = state.version < ClusterVersion::BILLING
         || !reservation.is_on(at)
         || reservation.is_maintenance
-        || state.recovering.is_some();
+        || state.recovering.is_some()
+        || is_stopped(state, &reservation.account);
     if is_free { MilliByClass::new() } else { available_on(state, &reservation.nodes) }
+}
+
+/// True if a hard budget is spent. A further charge would exceed it without bound.
+fn is_stopped(state: &State, account: &AccountId) -> bool {
+    account.line().any(|it| state.budgets.get(&it).is_some_and(|it| it.stopped_at.is_some()))
 }
 
 /// The GPUs of these nodes on which a job could start.
