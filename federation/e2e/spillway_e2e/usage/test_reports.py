@@ -30,7 +30,7 @@ class Reports(UsageTest):
         self.assertEqual(table(site, "report", "-o", "csv")[0]["name"], "'0012")
         self.assertEqual([it["name"] for it in table(site, "report", "--by=label:team", "-o", "csv")], ["", "'=1+1"])
         row = table(site, "export", THIS_MONTH)[0]
-        self.assertEqual([row["SubAccountId"], row["ResourceName"], row["BilledCost"]], ["'0012", "'1e5", "0"])
+        self.assertEqual([row["SubAccountId"], row["ResourceName"], row["BilledCost"]], ["'0012", "'1e5", "0.0"])
         self.assertEqual(json.loads(row["Tags"]), {"team": "=1+1"})
 
         self.assertEqual(report(site, "--context=bob", "--by=job"), {})
