@@ -59,6 +59,7 @@ SUITES = {
     "health-checks": Suite(Kind.UNITTEST, "nodes.test_health_checks", programs("flock setsid")),
     "usage": Suite(Kind.UNITTEST, "usage"),
     "billing": Suite(Kind.UNITTEST, "billing"),
+    "focus": Suite(Kind.UNITTEST, "billing.focus", [Variable("FOCUS", "bin/focus-validator")]),
     "key-rotation": isolated(Kind.UNITTEST, "key_rotation"),
     "memory": Suite(Kind.UNITTEST, "memory"),
     "setup": isolated(Kind.UNITTEST, "data.test_setup", Program("git")),
