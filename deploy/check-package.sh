@@ -31,6 +31,7 @@ check_files() { # format, directory with the package's files, its units
     check "$1: the engine has no partition yet" lacks '^partition' "$2/etc/spillway/engine.toml"
     check "$1: the web server's unit is included" grep -q '^ExecStart=.* web ' "$3/spillway-web.service"
     check "$1: the web server has its own account" grep -qx 'User=spillway-web' "$3/spillway-web.service"
+    check "$1: the sender has its own account" grep -qx 'User=spillway-notify' "$3/spillway-notify.service"
     check "$1: the web server stays on loopback" lacks '^WEB_FLAGS=' "$2/etc/spillway/web.env"
     check "$1: the backup timer is included" test -f "$3/spillway-backup.timer"
     check "$1: backups are not configured" lacks '^BACKUP_DIR=' "$2/etc/spillway/backup.env"

@@ -35,7 +35,7 @@ stage() {
         complete_in "$installed" zsh "usr/share/zsh/vendor-completions/_$program"
         complete_in "$installed" fish "usr/share/fish/vendor_completions.d/$program.fish"
     done
-    install -D -m 644 -t "$tree/etc/spillway" deploy/{agent.toml,engine.toml,controller.env,store.env,web.env,backup.env}
+    install -D -m 644 -t "$tree/etc/spillway" deploy/{agent.toml,engine.toml,controller.env,store.env,web.env,notify.env,backup.env}
     install -D -m 644 deploy/logrotate.conf "$tree/etc/logrotate.d/spillway"
     install -D -m 644 deploy/needrestart.conf "$tree/etc/needrestart/conf.d/spillway.conf"
     install -D -m 755 -t "$tree/usr/libexec/spillway" deploy/{stop-services,nccl-pair-check}

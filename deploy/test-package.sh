@@ -59,7 +59,7 @@ test_installation() {
     else
         expect "it installs" "$install" "nothing runs yet"
     fi
-    expect "units are right" "systemd-analyze verify spillway-{controller,agent,store,web,backup}.service spillway-backup.timer |&
+    expect "units are right" "systemd-analyze verify spillway-{controller,agent,store,web,notify,backup}.service spillway-backup.timer |&
         grep -v \"'man \" || echo none" none
     expect "a controller without a site says so" "systemctl start spillway-controller; journalctl --sync
         journalctl -u spillway-controller" "federation init"

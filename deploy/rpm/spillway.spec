@@ -3,7 +3,7 @@
 %global debug_package %{nil}
 %global __os_install_post %{nil}
 %global _build_id_links none
-%global units spillway-agent.service spillway-controller.service spillway-engine.service spillway-store.service spillway-web.service spillway-backup.timer
+%global units spillway-agent.service spillway-controller.service spillway-engine.service spillway-store.service spillway-web.service spillway-notify.service spillway-backup.timer
 
 Name:           spillway
 Version:        %{package_version}
@@ -45,10 +45,10 @@ gzip -9n %{buildroot}/usr/share/man/man1/*.1
 mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site-functions
 install -D -m 644 -t %{buildroot}/usr/lib/systemd/system %{repository}/deploy/systemd/*
 install -D -m 644 -t %{buildroot}/usr/share/licenses/spillway %{repository}/LICENSE
-mkdir -p %{buildroot}/var/lib/spillway/web %{buildroot}/var/log/spillway/agent %{buildroot}/var/log/spillway/controller
+mkdir -p %{buildroot}/var/lib/spillway/web %{buildroot}/var/lib/spillway/notify %{buildroot}/var/log/spillway/agent %{buildroot}/var/log/spillway/controller
 
 %pre
-for account in spillway spillway-web; do
+for account in spillway spillway-web spillway-notify; do
     getent passwd "$account" >/dev/null ||
         /usr/sbin/useradd --system --user-group --home-dir /var/lib/spillway --no-create-home --shell /usr/sbin/nologin "$account" ||
         exit
@@ -97,6 +97,7 @@ fi
 %config(noreplace) /etc/needrestart/conf.d/spillway.conf
 %dir /var/lib/spillway
 %dir %attr(0700, spillway-web, spillway-web) /var/lib/spillway/web
+%dir %attr(0700, spillway-notify, spillway-notify) /var/lib/spillway/notify
 %dir /var/log/spillway
 %dir %attr(0750, root, root) /var/log/spillway/agent
 %dir %attr(0750, spillway, spillway) /var/log/spillway/controller

@@ -129,3 +129,11 @@ web:
     tlsSecret: ""
   resources: {}
   storage: {size: 64Mi, className: null}
+
+notify:
+  # `mail` or `webhook`. Without it, the site sends no notifications.
+  channel: ""
+  # Flags of `federation notify serve`. Mount their files with `extraVolumes` and `extraVolumeMounts`.
+  flags: []
+  resources: {}
+  storage: {size: 256Mi, className: null}

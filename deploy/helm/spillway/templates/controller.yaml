@@ -7,6 +7,10 @@
 {{- range $engines }}
 {{- $secrets = append $secrets (printf "%s-engine-%s" $.Release.Name .) }}
 {{- end }}
+{{- $channel := (.Values.notify | default dict).channel }}
+{{- if $channel }}
+{{- $secrets = append $secrets (printf "%s-notify" .Release.Name) }}
+{{- end }}
 {{- $rules := list
   (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create"))
   (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "get") "resourceNames" $secrets) }}
@@ -26,6 +30,9 @@
   "ADDRESSES" (join " " .Values.controller.addresses) }}
 {{- with .Values.controller.electionTimeout }}
 {{- $_ := set $env "SPILLWAY_ELECTION_TIMEOUT" . }}
+{{- end }}
+{{- with $channel }}
+{{- $_ := set $env "NOTIFY_CHANNEL" . }}
 {{- end }}
 {{- $backups := .Values.controller.backups | default dict }}
 {{- if $backups.claim }}
