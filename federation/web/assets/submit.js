@@ -76,6 +76,7 @@ function readOptions(form) {
     workdir: field(form, "workdir") || undefined,
     outputs: words(field(form, "outputs")),
     account: field(form, "account") || undefined,
+    notify: words(field(form, "notify")),
     utc_offset_seconds: -60 * new Date().getTimezoneOffset(),
   };
 }
