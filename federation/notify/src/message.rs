@@ -68,16 +68,16 @@ impl Notification {
         message
     }
 
-    /// The id changes with the period, with the limits, and when the budget is spent.
+    /// The id changes with the period, the limits and the credits, and when the budget is spent.
     pub(crate) fn of_budget(low: &LowBudget) -> Self {
-        let LowBudget { account, budget, period_start, purged_in, recipients } = low;
-        let percent = budget.used_percent();
+        let LowBudget { account, budget, renewed_at, purged_in, recipients } = low;
+        let percent = budget.used_percent().max(if budget.is_spent() { 100 } else { 0 });
         let event = if percent < 100 { "budget-low" } else { "budget-spent" };
         let effect =
             if budget.is_hard { "running jobs are stopped" } else { "no further job starts" };
         let limits = [budget.gpu_micros, budget.nano_euros].map(|it| it.unwrap_or(0).to_string());
         Self {
-            id: format!("{account}.{purged_in}.{}.{}.{event}", period_start.0, limits.join(".")),
+            id: format!("{account}.{purged_in}.{}.{}.{event}", renewed_at.0, limits.join(".")),
             event: event.into(),
             subject: format!("Account {account} has used {percent} % of its budget"),
             body: format!(

@@ -96,7 +96,8 @@ crate::message! {
     pub struct LowBudget {
         1 => account: AccountId,
         2 => budget: Budget,
-        3 => period_start: Timestamp,
+        /// The start of its period, or the time of a later credit.
+        3 => renewed_at: Timestamp,
         /// The last purge of the account's name; zero for none.
         4 => purged_in: Revision,
         5 => recipients: Vec<Recipient>,

@@ -18,7 +18,7 @@ pub(crate) fn all() -> Vec<Sample> {
     let low = LowBudget {
         account: "acme".parse().unwrap(),
         budget: Budget { gpu_micros: Some(5), ..Budget::default() },
-        period_start: Timestamp(1_000),
+        renewed_at: Timestamp(1_000),
         purged_in: Revision(3),
         recipients: vec![recipient()],
     };

@@ -19,6 +19,7 @@ use super::redaction::Redaction;
 use crate::rules::access::{Principal, principal_by_name};
 use crate::rules::group_rights::check_member;
 use crate::rules::metering::budgets::period_of;
+use crate::rules::metering::credits::credits_within;
 use crate::state::access::User;
 use crate::state::{Job, State};
 
@@ -80,7 +81,7 @@ pub fn low_budget(
 ) -> Option<LowBudget> {
     let period_start = period_of(&budget, at).start;
     let is_renewing = budget.since.is_none() && at.before(RENEWAL_SPAN) < period_start;
-    if is_renewing || budget.used_percent() < LOW_PERCENT {
+    if is_renewing || (budget.used_percent() < LOW_PERCENT && !budget.is_spent()) {
         return None;
     }
     let users = state.users.iter();
@@ -90,7 +91,9 @@ pub fn low_budget(
     Some(LowBudget {
         account: account.clone(),
         budget,
-        period_start,
+        renewed_at: credits_within(state, account)
+            .map(|it| it.entered_at)
+            .fold(period_start, Ord::max),
         purged_in: purges.max().unwrap_or_default(),
         recipients: members.filter_map(|(name, user)| recipient(name, user, at)).collect(),
     })

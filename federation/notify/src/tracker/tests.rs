@@ -113,7 +113,7 @@ fn a_budget_is_reported_once_for_each_level_limit_and_period() {
         let low = LowBudget {
             account: "acme".parse().unwrap(),
             budget: Budget { gpu_micros: Some(limit), used, ..Budget::default() },
-            period_start: Timestamp(period),
+            renewed_at: Timestamp(period),
             purged_in: Revision(0),
             recipients: Vec::new(),
         };
