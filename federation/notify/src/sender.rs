@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use fabric_daemon::{beside, collection_gauge};
 use fabric_quic::env::Env;
+use fabric_quic::pki::pin_of;
 use federation_client::{Client, ClientError, ClientResult};
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -89,7 +90,9 @@ impl Sender {
             )));
         }
         let file = StateFile::open(dir)?;
-        let mut state = file.load(Blob(client.founding_ca()))?;
+        let pin = pin_of(client.env(), &client.founding_ca())
+            .map_err(|error| ClientError::internal(error.to_string()))?;
+        let mut state = file.load(Blob(pin.to_vec()))?;
         // The operator may have corrected the settings.
         state.outbox.refused.values_mut().for_each(|refused| refused.due = Timestamp::ZERO);
         let env = client.env().clone();

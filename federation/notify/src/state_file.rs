@@ -20,7 +20,7 @@ specs::message! {
     pub struct SenderState {
         1 => tracker: Tracker,
         2 => outbox: Outbox,
-        /// The certificate with which the site was founded.
+        /// The hash of the key with which the site was founded.
         3 => site: Blob,
     }
 }

@@ -26,7 +26,7 @@ use crate::state::charge::account_of;
 use crate::state::metering::MeteredDay;
 
 /// A submission gets a warning from this share of a budget.
-const WARNING_PERCENT: u64 = 90;
+pub(super) const WARNING_PERCENT: u64 = 90;
 const HOUR: Millis = Millis(3_600_000);
 
 #[derive(Debug, Clone, Default)]

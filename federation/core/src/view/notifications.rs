@@ -15,6 +15,7 @@ use specs::wire::listing::JobStatus;
 use specs::wire::notification::{LowBudget, Recipient, WatchedJob, WatchedState, is_email_address};
 
 use super::client::job_view;
+use super::job_cost::WARNING_PERCENT;
 use super::redaction::Redaction;
 use crate::rules::access::{Principal, principal_by_name};
 use crate::rules::group_rights::check_member;
@@ -24,9 +25,7 @@ use crate::state::access::User;
 use crate::state::{Job, State};
 
 const REASON_CHARS_MAX: usize = 500;
-/// The used share from which a budget is reported.
-const LOW_PERCENT: u64 = 90;
-/// For this long into a month, the leader's count may still be that of the month before.
+/// For this long after a new month or a credit, the leader may still have the earlier count.
 const RENEWAL_SPAN: Millis = Millis(15_000);
 
 /// None unless the user sends notifications.
@@ -79,9 +78,12 @@ pub fn low_budget(
     budget: Budget,
     at: Timestamp,
 ) -> Option<LowBudget> {
-    let period_start = period_of(&budget, at).start;
-    let is_renewing = budget.since.is_none() && at.before(RENEWAL_SPAN) < period_start;
-    if is_renewing || (budget.used_percent() < LOW_PERCENT && !budget.is_spent()) {
+    if budget.used_percent() < WARNING_PERCENT && !budget.is_spent() {
+        return None;
+    }
+    let credits = credits_within(state, account).map(|credit| credit.entered_at);
+    let renewed_at = credits.fold(period_of(&budget, at).start, Ord::max);
+    if budget.since != Some(renewed_at) && at.before(RENEWAL_SPAN) < renewed_at {
         return None;
     }
     let users = state.users.iter();
@@ -91,9 +93,7 @@ pub fn low_budget(
     Some(LowBudget {
         account: account.clone(),
         budget,
-        renewed_at: credits_within(state, account)
-            .map(|it| it.entered_at)
-            .fold(period_start, Ord::max),
+        renewed_at,
         purged_in: purges.max().unwrap_or_default(),
         recipients: members.filter_map(|(name, user)| recipient(name, user, at)).collect(),
     })

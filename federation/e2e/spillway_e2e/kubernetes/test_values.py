@@ -55,6 +55,15 @@ class Values(unittest.TestCase):
         self.assertIn(f"--registry-auth={folder}/hub", engine["args"])
         self.assertIn(f"--account-registry-auth=@giga={folder}/hub", engine["args"])
 
+    def test_a_channel_adds_a_sender_with_its_own_token(self) -> None:
+        flags = ["--webhook-url-file=/hook/url"]
+        sets = self.objects("StatefulSet", {"notify": {"channel": "webhook", "flags": flags}})
+        pod = sets["berlin-notify"]["spec"]["template"]["spec"]
+        self.assertEqual(pod["containers"][0]["args"], flags)
+        [[source]] = [it["projected"]["sources"] for it in pod["volumes"] if it["name"] == "token"]
+        self.assertEqual(source["secret"]["name"], "berlin-notify")
+        self.assertIn("notify.flags", render("--set=notify.channel=mail").stderr)
+
     def test_a_component_overrides_the_common_pod_settings(self) -> None:
         own = {"podAnnotations": {"own": "1"}, "tolerations": [], "securityContext": {"readOnlyRootFilesystem": False}}
         common = {"fixedUser": False, "podAnnotations": {"common": "1"}, "tolerations": [{"operator": "Exists"}]}
