@@ -72,6 +72,14 @@ pub(crate) fn run_restored_usage(seed: u64, with_trace: bool) -> Run {
     run_world(seed, AccessWorld { has_usage: true, ..AccessWorld::new(seed, with_trace) })
 }
 
+/// Runs that world across the end of a month, which its sites close.
+pub(crate) fn run_restored_closes(seed: u64, with_trace: bool) -> Run {
+    let mut world = AccessWorld { has_rotations: true, ..AccessWorld::new(seed, with_trace) };
+    world.sign_on.is_enabled = true;
+    world.watch_month();
+    run_world(seed, world)
+}
+
 fn run_world(seed: u64, mut world: AccessWorld) -> Run {
     world.found_sites();
     while world.violation.is_none() && !world.has_recovered() {
@@ -98,6 +106,7 @@ impl AccessWorld {
             self.run_agent(agent);
         }
         if self.has_faults() {
+            self.pass_month_end();
             self.inject_faults();
             self.run_users();
             self.run_sign_on();

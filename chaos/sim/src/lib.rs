@@ -22,6 +22,8 @@
 //! sets, input caches, buckets and setup steps. Its caches never fill up, its endpoints and keys
 //! never change, and a bucket has no objects: an import draws its folders. One seed in ten runs
 //! it with elastic jobs and network checks. Their agents have no health checks, and no gang stalls.
+//! One in twenty runs both worlds with billing. They have no engines, tenant prices or credits, and
+//! their budgets count GPU time and never renew.
 //!
 //! # Invariants
 //! * Equal seeds produce equal runs and hashes. There is no real clock and no unordered map, and
@@ -42,8 +44,8 @@ mod world;
 
 pub use access::run_access;
 pub use run::{
-    Run, run, run_copies, run_data, run_elastic, run_engines, run_networks, run_overload, run_pods,
-    run_repairs, run_scenario, run_usage,
+    Run, run, run_billing, run_copies, run_data, run_elastic, run_engines, run_networks,
+    run_overload, run_pods, run_repairs, run_scenario, run_usage,
 };
 pub use world::Violation;
 pub use world::coverage::{Coverage, Mark};

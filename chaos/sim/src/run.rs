@@ -5,7 +5,7 @@ use chaos_scenario::history::History;
 use chaos_scenario::scenario::Scenario;
 use specs::unit::Millis;
 
-use crate::access::{run_restored_usage, run_rotations, run_users};
+use crate::access::{run_restored_closes, run_restored_usage, run_rotations, run_users};
 use crate::invariant::data::buckets;
 use crate::machine::clock::Time;
 use crate::world::coverage::Coverage;
@@ -18,7 +18,7 @@ use crate::world::{Duty, Event, Violation, World, setup};
 const EVENTS_MAX: u64 = 3_000_000;
 /// One in this many seeds also runs each variant: engines, usage records, overloaded leaders, lost
 /// stores, Kubernetes workloads, elastic jobs. Twice as many run those with repairs, separate
-/// networks and key rotations. Half as many run the one with data sets.
+/// networks and key rotations. Half as many run those with data sets and billing.
 const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
@@ -88,6 +88,26 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     }
     if run.violation.is_none() && matches!(seed % VARIANT_EVERY, 0 | 5) {
         run.append(run_rotations(seed, with_trace));
+    }
+    if run.violation.is_none() && seed % (2 * VARIANT_EVERY) == 2 {
+        run.append(run_billing(seed, with_trace));
+    }
+    run
+}
+
+/// Runs the main world with held GPUs, hard budgets and the close of a month, and then the world with
+/// restores.
+#[must_use]
+pub fn run_billing(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    world.knobs = Knobs::for_billing(seed);
+    world.note(|world| format!("{:?}", world.knobs));
+    setup::populate(&mut world);
+    world.enable_billing(seed);
+    let events = run_events(&mut world);
+    let mut run = finish(seed, world, events);
+    if run.violation.is_none() {
+        run.append(run_restored_closes(seed, with_trace));
     }
     run
 }
@@ -312,6 +332,7 @@ impl World {
             | Event::Uncordon { .. }
             | Event::Repair { .. }
             | Event::Script(_)
+            | Event::Bill
             | Event::Heal
             | Event::Inspect => return None,
         };
@@ -372,6 +393,7 @@ impl World {
             Event::Operate { site, operation } => self.operate(site, operation),
             Event::CancelDue { site, job } => self.check_cancelled(site, job),
             Event::Script(step) => self.take_step(&step),
+            Event::Bill => self.tick_billing(),
             Event::Heal => self.heal(),
             Event::Inspect => self.inspect(),
         }

@@ -2,6 +2,7 @@
 //! operator repeats a command until it has taken effect.
 
 pub(crate) mod accounts;
+mod billing;
 pub(crate) mod costs;
 pub(crate) mod cpu_jobs;
 pub(crate) mod data;
@@ -225,7 +226,9 @@ impl World {
     }
 
     pub(crate) fn client_submits(&mut self, site: usize) {
-        let mut spec = if self.knobs.has_elastic_jobs {
+        let mut spec = if self.knobs.has_billing {
+            self.draw_in_billing_world(site)
+        } else if self.knobs.has_elastic_jobs {
             self.draw_in_elastic_world(site)
         } else {
             self.draw_with_features(site)

@@ -3,6 +3,7 @@
 
 mod address_changes;
 mod addresses;
+pub(crate) mod billing;
 pub(crate) mod client;
 pub(crate) mod clusters;
 pub(crate) mod controller;
@@ -242,6 +243,8 @@ pub(crate) enum Event {
     },
     /// The next step of a scenario.
     Script(Step),
+    /// Counts held GPUs, and lets operators raise budgets.
+    Bill,
     /// Faults stop.
     Heal,
     /// Checks whether everything has recovered.

@@ -129,6 +129,8 @@ impl AccessWorld {
     /// Returns all but the site's state to the time of a backup.
     fn return_to(&mut self, index: usize) -> Backup {
         let backup = self.backups[index].clone();
+        let loses_close = backup.state.closes != self.sites[MAIN].state.closes;
+        self.coverage.add(Mark::ClosesLost, loses_close.into());
         self.wall = Timestamp(self.wall.0 + REPAIR_TIME.0);
         self.audit.clone_from(&backup.audit);
         self.usage[MAIN].clone_from(&backup.usage);

@@ -32,7 +32,9 @@ const COMMIT_DELAY_MAX: Millis = Millis(300);
 
 impl AccessWorld {
     pub(super) fn found_sites(&mut self) {
-        let newest = if self.has_rotations {
+        let newest = if self.month.is_some() {
+            ClusterVersion::BILLING
+        } else if self.has_rotations {
             ClusterVersion::KEY_ROTATION
         } else if self.has_usage {
             ClusterVersion::COPIES
@@ -112,6 +114,7 @@ impl AccessWorld {
         self.note(|| format!("{} {} {command:?}: {reply:?}", site_name(site), after.revision));
         let commit = Commit { command, origin, reply: &reply, before: &before, after: &after };
         self.usage[site].extend(records.usage.iter().flat_map(|it| UsageEntry::decode(&it.bytes)));
+        settlement::note_close(self, command);
         self.start_enrolled_agents(site, &commit);
         if site != MAIN {
             return;

@@ -23,6 +23,7 @@ use specs::wire::revocation::HeldList;
 
 use crate::invariant::BrokenProperties;
 use crate::world::Violation;
+use crate::world::billing::WatchedMonth;
 use crate::world::coverage::Coverage;
 use crate::world::names::site_name;
 use agent::Agent;
@@ -73,6 +74,8 @@ pub(crate) struct AccessWorld {
     pub(crate) has_rotations: bool,
     pub(crate) rotation: RotationPlan,
     pub(crate) has_usage: bool,
+    /// None unless the sites have the version that closes months.
+    pub(crate) month: Option<WatchedMonth>,
     /// The usage journal of each site.
     pub(crate) usage: [Vec<UsageEntry>; 2],
     pub(crate) backups: Vec<Backup>,
@@ -107,6 +110,7 @@ impl AccessWorld {
             has_rotations: false,
             rotation: RotationPlan::default(),
             has_usage: false,
+            month: None,
             usage: Default::default(),
             backups: Vec::new(),
             rollback: RollbackTruth::default(),

@@ -100,5 +100,5 @@ pub(super) fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
         && (spec.gpu_classes.is_empty() || spec.gpu_classes.contains(class))
         && spec.gpus_per_node <= engine.gpus_per_node
         && spec.nodes <= engine.nodes_max
-        && s6_quota::allows(world.sites[home].log.latest(), spec, class)
+        && s6_quota::allows(world.sites[home].log.latest(), spec, spec.gpus(), class)
 }

@@ -3,15 +3,17 @@
 //! when faults stop. Jobs that no site could ever run may wait indefinitely, so they are cancelled a
 //! while later, and reservations are deleted.
 
-use federation_core::{Command, DeleteReservation, State};
+use federation_core::State;
 use specs::id::{GpuClass, JobId, SiteId};
 use specs::job::{JobClass, JobSpec};
 use specs::site::{Notice, PeeringStage};
-use specs::unit::{Millis, Timestamp};
+use specs::unit::{GpuCount, Millis};
 use specs::version::ClusterVersion;
 
-use super::{agreed_state, cpu_jobs, engines, images, s2_nothing_lost, s6_quota, s7_residency};
-use crate::workload::node_attributes;
+use super::{
+    agreed_state, closed_months, cpu_jobs, engines, images, s2_nothing_lost, s6_quota, s7_residency,
+};
+use crate::workload::{node_attributes, reservations};
 use crate::world::client::Operation;
 use crate::world::{CtlRef, Event, World};
 
@@ -26,7 +28,9 @@ impl World {
     pub(crate) fn heal(&mut self) {
         self.note(|_| "faults stop".into());
         self.end_faults();
-        self.choose_watched_job();
+        if !self.knobs.has_billing {
+            self.choose_watched_job();
+        }
         for site in 0..self.sites.len() {
             let permanent = self.sites[site].nodes.iter().filter(|it| !it.role.is_temporary());
             for node in 0..permanent.count() {
@@ -42,7 +46,13 @@ impl World {
     }
 
     pub(crate) fn inspect(&mut self) {
-        let left = left_over(self);
+        let mut left = left_over(self);
+        if left.is_empty() && self.knobs.has_billing {
+            self.jump_wall_clocks();
+            let books = super::usage::books(&self.sites);
+            let open = closed_months::pending(&self.oracle.billing.month, &books);
+            left.extend(open.into_iter().map(|(_, detail)| detail));
+        }
         if left.is_empty() {
             self.conclude();
             return;
@@ -80,15 +90,13 @@ impl World {
     fn end_reservations(&mut self) {
         for site in 0..self.sites.len() {
             let Some(ctl) = self.sites[site].log.leader else { continue };
-            let all = self.sites[site].log.latest().reservations.clone();
-            for (name, it) in all.iter() {
-                let end = Command::DeleteReservation(DeleteReservation {
-                    name: name.clone(),
-                    number: it.number,
-                    over_at: Timestamp(0),
-                    deleted_at: Timestamp(0),
-                });
-                self.propose(CtlRef { site, ctl }, end);
+            let leader = CtlRef { site, ctl };
+            let at = self.wall(self.machine_of(leader));
+            let state = self.sites[site].log.latest().clone();
+            for end in
+                state.reservations.keys().filter_map(|it| reservations::deletion(&state, it, at))
+            {
+                self.propose(leader, end);
             }
         }
     }
@@ -130,6 +138,12 @@ impl World {
         self.violate_all(found);
         let found = super::usage::at_the_end(self);
         self.violate_all(found);
+        if self.knobs.has_billing {
+            let mut found = super::held_gpus::at_the_end(self);
+            let books = super::usage::books(&self.sites);
+            found.extend(closed_months::at_the_end(&self.oracle.billing.month, &books));
+            self.violate_all(found);
+        }
         self.done = true;
     }
 }
@@ -208,8 +222,9 @@ fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
     (0..world.sites.len()).any(|at| {
         let site = &world.sites[at];
         let state = site.log.latest();
-        // A job with proof requirements stays at home.
-        let leaves = spec.placement.spill && spec.needs.proof.is_none();
+        // A job with proof requirements or a fraction of a GPU stays at home.
+        let leaves =
+            spec.placement.spill && spec.needs.proof.is_none() && spec.needs.gpu_milli == 0;
         let has_login = images::is_shared(world.sites[home].log.latest(), spec, &site.name);
         let reachable = at == home || (leaves && has_login);
         let is_allowed = s7_residency::allows(spec, &site.name, site.country)
@@ -243,7 +258,25 @@ pub(super) fn could_run_at(
             && lends(state, &world.sites[home].name, spec, class));
     is_open
         && holds(state, spec, class, host == home)
-        && s6_quota::allows(world.sites[home].log.latest(), spec, class)
+        && s6_quota::allows(
+            world.sites[home].log.latest(),
+            spec,
+            least_held(state, spec, class),
+            class,
+        )
+}
+
+/// The GPUs that the job holds on the smallest nodes that suit it.
+fn least_held(state: &State, spec: &JobSpec, class: &GpuClass) -> GpuCount {
+    if !spec.needs.exclusive || state.version < ClusterVersion::BILLING {
+        return spec.gpus();
+    }
+    let nodes = state.nodes.values().filter(|node| !node.is_withdrawn());
+    let sizes = nodes
+        .map(|node| node.gpus.iter().map(|gpu| u32::from(gpu.info.class == *class)).sum::<u32>());
+    let mut sizes: Vec<u32> = sizes.filter(|size| *size >= spec.gpus_per_node.0).collect();
+    sizes.sort_unstable();
+    GpuCount(sizes.iter().take(spec.nodes as usize).sum())
 }
 
 fn is_peer(world: &World, one: usize, other: usize) -> bool {

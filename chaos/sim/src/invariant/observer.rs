@@ -42,7 +42,7 @@ impl World {
         self.script_begins(at, lease, &known, &process.gpus);
         self.oracle.started.insert((at, lease));
         self.oracle.executing.entry(known.job).or_default().push(part);
-        for gpu in &process.gpus {
+        for gpu in process.gpus.iter().filter(|_| process.spec.needs.gpu_milli == 0) {
             self.oracle.gpus.insert((at, *gpu), (lease, known.clone()));
         }
         let found = s6_quota::on_start(self, &known);
@@ -67,6 +67,7 @@ impl World {
         let marks = [
             (Mark::ProcessesStarted, true),
             (Mark::GuestsStarted, is_guest),
+            (Mark::FractionsStarted, process.spec.needs.gpu_milli > 0),
             (Mark::StartedOnTemporaryNodes, self.node(at).role.is_temporary()),
             (Mark::GuestsOnTemporaryNodes, is_guest && self.node(at).role.is_temporary()),
             (Mark::NeedyGuestsStarted, is_guest && !process.spec.needs.fit_a_loan()),
@@ -187,6 +188,9 @@ impl World {
         if after.version >= ClusterVersion::ELASTIC {
             found.extend(self.check_gangs(site, &entry, &before, &after));
         }
+        if after.version >= ClusterVersion::BILLING {
+            found.extend(self.check_billing(site, &entry.command, &before, &after));
+        }
         found.extend(super::files::on_commit(self, site, &entry, &before));
         found.extend(super::data::on_commit(self, site, &entry, &before));
         self.count_recalls(site, &before, &after);
@@ -222,6 +226,26 @@ impl World {
         found.extend(super::network_checks::on_commit(self, site, entry, before));
         found.extend(super::free_stops::on_commit(self, before, after));
         found.extend(super::node_blame::on_commit(self, site, before, after));
+        found
+    }
+
+    fn check_billing(
+        &mut self,
+        site: usize,
+        command: &Command,
+        before: &State,
+        after: &State,
+    ) -> BrokenProperties {
+        self.count_unused(site);
+        if let Command::CloseMonths(_) = command {
+            let books = super::usage::books(&self.sites);
+            let closed = super::closed_months::note(&mut self.oracle.billing.month, &books);
+            self.coverage.add(Mark::MonthsClosed, closed);
+            self.coverage.add(Mark::MonthsClosedDuringFaults, closed * u64::from(!self.healing));
+        }
+        let mut found = super::held_gpus::on_commit(self, site, before, after);
+        found.extend(super::hard_budgets::on_commit(self, before, after));
+        found.extend(s6_quota::with_reservations(self, command, before, after));
         found
     }
 

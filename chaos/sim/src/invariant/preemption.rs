@@ -195,7 +195,7 @@ fn is_under_guarantee(
     class: &GpuClass,
     is_under: impl Fn(GpuCount, GpuCount) -> bool,
 ) -> Option<bool> {
-    let held = s6_quota::count(state);
+    let held = s6_quota::count_for_guarantees(state);
     let limits = state.quotas.get(owner)?.limits.iter();
     limits
         .filter(|it| it.guaranteed.0 > 0 && it.class.as_ref().is_none_or(|of| of == class))

@@ -139,13 +139,14 @@ fn home_has_it(world: &World, known: &KnownAttempt) -> bool {
         || attempt.is_none_or(|attempt| is_exit(attempt.outcome.as_ref()) || attempt.is_requeued)
 }
 
-/// The failure of such a gang counts as its call-back or restart, which the host may not know.
+/// The failure of such a gang counts as its call-back, restart or budget stop. Its host may not know.
 fn is_called_back_gang(world: &World, known: &KnownAttempt) -> bool {
     let Some(home) = world.site_index(&known.home) else { return false };
     let Some(job) = world.sites[home].log.job(&known.job) else { return false };
     let attempt = job.attempts.iter().find(|it| it.epoch == known.epoch);
     attempt.is_some_and(|attempt| {
-        (attempt.yielded.is_some() || attempt.is_restarted) && attempt.nodes.len() > 1
+        (attempt.yielded.is_some() || attempt.is_restarted || attempt.is_over_budget)
+            && attempt.nodes.len() > 1
     })
 }
 

@@ -9,8 +9,9 @@ use specs::usage::{RecordStatus, TaggedRecord, TimeSpan};
 use specs::version::ClusterVersion;
 
 use super::BrokenProperties;
+use super::closed_months::SiteBooks;
 use crate::world::clusters::ENDED_BY_CLUSTER;
-use crate::world::{NodeRef, World};
+use crate::world::{NodeRef, Site, World};
 
 /// The GPU time of one attempt at its host.
 #[derive(Debug, Default)]
@@ -45,7 +46,9 @@ pub(super) fn note_ends(world: &mut World, site: usize, command: &Command, befor
 pub(super) fn left_over(world: &World) -> impl Iterator<Item = String> {
     let waiting = world.sites.iter().filter(|site| {
         let state = site.log.latest();
-        !state.meters.is_empty() || !state.outbox.is_empty()
+        !state.meters.is_empty()
+            || (world.knobs.has_billing && !state.reservations.is_empty())
+            || !state.outbox.is_empty()
     });
     waiting.map(|site| format!("{} has usage without a final record", site.name))
 }
@@ -55,7 +58,7 @@ pub(super) fn at_the_end(world: &World) -> BrokenProperties {
     let is_settled = !has_forced_departure(world);
     for site in &world.sites {
         let mut days = BTreeSet::new();
-        for TaggedRecord { record, status, .. } in &site.log.usage {
+        for TaggedRecord { record, status, .. } in site.log.attempt_records() {
             let attempt = &record.attempt;
             let day = TimeSpan::day_of(record.period.start);
             // Init containers have records of their own.
@@ -70,7 +73,7 @@ pub(super) fn at_the_end(world: &World) -> BrokenProperties {
             let signs = attempt.home != attempt.host
                 && parties.clone().all(|it| it.log.latest().version >= ClusterVersion::USAGE);
             let is_agreed = *status == RecordStatus::Countersigned
-                && parties.all(|party| party.log.usage.iter().any(|it| it.record == *record));
+                && parties.all(|party| party.log.records().any(|it| it.record == *record));
             if is_settled && signs && !is_agreed {
                 broken.push((
                     "usage: both sites sign",
@@ -82,7 +85,11 @@ pub(super) fn at_the_end(world: &World) -> BrokenProperties {
     broken
 }
 
-fn has_forced_departure(world: &World) -> bool {
+pub(super) fn books(sites: &[Site]) -> Vec<SiteBooks<'_>> {
+    sites.iter().map(|it| SiteBooks { state: it.log.latest(), journal: &it.log.usage }).collect()
+}
+
+pub(super) fn has_forced_departure(world: &World) -> bool {
     let mut entries = world.sites.iter().flat_map(|site| &site.log.entries);
     entries.any(|entry| matches!(&*entry.command, Command::SetPeering(it) if it.stage == PeeringStage::Forced))
 }
@@ -93,8 +100,7 @@ fn miscounted(world: &World) -> BrokenProperties {
         if world.sites[at.site].log.latest().version < ClusterVersion::USAGE {
             continue;
         }
-        let ran =
-            time.ran.unwrap_or_else(|| world.clock(world.node(*at).machine).since(time.since));
+        let ran = world.run_time(*at, time);
         let times = attempts.entry((time.known.job, time.known.epoch)).or_default();
         times.measured += ran.0 * time.gpu_milli;
         times.reported += u64::from(time.is_reported) * ran.0 * time.gpu_milli;
@@ -103,8 +109,11 @@ fn miscounted(world: &World) -> BrokenProperties {
         attempts.entry(*attempt).or_default().measured += gpu_micros;
     }
     for site in &world.sites {
-        for record in
-            site.log.usage.iter().map(|it| &it.record).filter(|it| it.attempt.host == site.name)
+        for record in site
+            .log
+            .attempt_records()
+            .map(|it| &it.record)
+            .filter(|it| it.attempt.host == site.name)
         {
             attempts.entry((record.attempt.job, record.attempt.epoch)).or_default().recorded +=
                 record.gpu_micros;

@@ -79,6 +79,10 @@ impl Clock {
             TimeSpan::month_of(Timestamp(EPOCH_MILLIS)).end.before(span).0 - EPOCH_MILLIS;
     }
 
+    pub(crate) fn advance_wall(&mut self, span: Millis) {
+        self.wall_skew += span.0;
+    }
+
     pub(crate) fn wall(&self, now: Time) -> Timestamp {
         Timestamp(EPOCH_MILLIS + self.wall_skew + now.0)
     }

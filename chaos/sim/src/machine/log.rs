@@ -55,7 +55,7 @@ pub(crate) struct Log {
     /// Jobs that were archived out of the state.
     pub(crate) archive: BTreeMap<JobId, Job>,
     /// The usage journal.
-    pub(crate) usage: Vec<TaggedRecord>,
+    pub(crate) usage: Vec<UsageEntry>,
 }
 
 impl Log {
@@ -84,6 +84,14 @@ impl Log {
     /// Looks up a job in the state or in the archive.
     pub(crate) fn job(&self, id: &JobId) -> Option<&Job> {
         self.latest().jobs.get(id).or_else(|| self.archive.get(id))
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = &TaggedRecord> {
+        self.usage.iter().flat_map(|entry| &entry.records)
+    }
+
+    pub(crate) fn attempt_records(&self) -> impl Iterator<Item = &TaggedRecord> {
+        self.records().filter(|record| record.kind().is_none())
     }
 
     /// The state after the first `applied` entries.
@@ -133,8 +141,7 @@ impl Log {
         let mut records = JournalRecords::default();
         let (reply, effects) = apply_with_journals(&mut state, &command, &mut records);
         for record in records.usage {
-            self.usage
-                .extend(UsageEntry::decode(&record.bytes).expect("it was just encoded").records);
+            self.usage.push(UsageEntry::decode(&record.bytes).expect("it was just encoded"));
         }
         self.entries.push(Entry { command, ticket, reply, effects });
         self.states.push(state);

@@ -37,6 +37,11 @@ fn account(name: &str) -> AccountId {
     AccountId::new(name).expect("a constant that keeps the rules of names")
 }
 
+/// The account that gets a hard budget.
+pub(crate) fn with_budget() -> AccountId {
+    account(ACCOUNTS[0])
+}
+
 /// Draws one of the accounts that jobs use.
 pub(crate) fn some(rng: &mut Rng) -> AccountId {
     let nth = rng.index(ACCOUNTS.len() + 1);

@@ -33,19 +33,13 @@ impl ReservationHabits {
 pub(crate) fn change(rng: &mut Rng, state: &State, at: Timestamp) -> Option<Command> {
     let all: Vec<&ReservationName> = state.reservations.keys().collect();
     if rng.chance(200) && !all.is_empty() {
-        let name = all[rng.index(all.len())].clone();
-        let number = state.reservations.get(&name)?.number;
-        return Some(Command::DeleteReservation(DeleteReservation {
-            name,
-            number,
-            over_at: Timestamp(0),
-            deleted_at: Timestamp(0),
-        }));
+        return deletion(state, all[rng.index(all.len())], at);
     }
     let name = ReservationName::new(&format!("r{}", rng.below(6))).expect("a letter and a digit");
     let account = accounts::some(rng);
     let start = Timestamp(at.0 + if rng.chance(300) { 0 } else { rng.range(500, 12_000) });
-    let end = Timestamp(start.0 + rng.range(1_000, 12_000));
+    let is_billed = state.version >= ClusterVersion::BILLING;
+    let end = Timestamp(start.0 + rng.range(1_000, if is_billed { 50_000 } else { 12_000 }));
     let beside_jobs = rng.chance(600);
     // A copy of the generator, so that these draws do not shift the others.
     let mut apart = rng.clone();
@@ -89,8 +83,17 @@ pub(crate) fn change(rng: &mut Rng, state: &State, at: Timestamp) -> Option<Comm
         by: "ops".to_owned(),
         at,
         evicts,
-        is_maintenance: false,
+        is_maintenance: is_billed && apart.chance(150),
         later,
+    }))
+}
+
+pub(crate) fn deletion(state: &State, name: &ReservationName, at: Timestamp) -> Option<Command> {
+    Some(Command::DeleteReservation(DeleteReservation {
+        name: name.clone(),
+        number: state.reservations.get(name)?.number,
+        over_at: Timestamp(0),
+        deleted_at: if state.version < ClusterVersion::BILLING { Timestamp(0) } else { at },
     }))
 }
 

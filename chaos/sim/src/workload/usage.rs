@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use gpu_agent_core::MeteredGpus;
 use specs::id::LeaseId;
-use specs::job::GPU_MILLI;
 use specs::random::Rng;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 
+use super::accounts;
 use crate::world::oracle::RunTime;
 use crate::world::setup::raise_to;
 use crate::world::{NodeRef, World};
@@ -29,10 +29,19 @@ impl World {
 
     pub(crate) fn measure_start(&mut self, at: NodeRef, lease: LeaseId) {
         let Some(process) = self.node(at).processes.get(&lease) else { return };
-        let share = Some(process.spec.needs.gpu_milli).filter(|it| *it > 0).unwrap_or(GPU_MILLI);
+        let used_milli = process.gpus.len() as u64 * process.share();
+        let job = self.sites.iter().find_map(|site| site.log.job(&process.known.job));
         let time = RunTime {
             known: process.known.clone(),
-            gpu_milli: process.gpus.len() as u64 * u64::from(share),
+            account: job.map(|job| accounts::of(&job.spec())),
+            gpu_milli: self
+                .oracle
+                .billing
+                .exclusive
+                .get(&(at, lease))
+                .copied()
+                .unwrap_or(used_milli),
+            used_milli,
             since: self.clock(self.node(at).machine),
             ran: None,
             is_reported: false,
@@ -47,6 +56,10 @@ impl World {
         if let Some(time) = self.oracle.run_times.as_mut().and_then(|it| it.get_mut(&(at, lease))) {
             time.ran = Some(now.since(time.since));
         }
+    }
+
+    pub(crate) fn run_time(&self, at: NodeRef, time: &RunTime) -> Millis {
+        time.ran.unwrap_or_else(|| self.clock(self.node(at).machine).since(time.since))
     }
 
     /// Passes the supervisors' measurements to the agent.

@@ -281,6 +281,19 @@ marks! {
     NodesWithdrawn = "nodes_withdrawn_by_checks",
     GangsStoppedByChecks = "gangs_stopped_by_checks",
     NodesBlamed = "node_failures_recorded",
+    ExclusiveNodesHeld = "exclusive_nodes_larger_than_the_request",
+    FractionsStarted = "fractions_started",
+    ReservationRecords = "records_of_unused_reservations",
+    QuotasWithReservations = "starts_under_a_quota_with_unused_reservations",
+    AccountsCompared = "accounts_compared_with_their_count",
+    AccountsWithinOnePercent = "accounts_within_one_percent",
+    BudgetStopsAtHome = "budget_stops_at_home",
+    BudgetStopsAtPeers = "budget_stops_at_peers",
+    BudgetStopsDuringCuts = "budget_stops_during_cuts",
+    BudgetContinuations = "jobs_continued_after_a_budget_stop",
+    MonthsClosed = "months_closed_with_records",
+    MonthsClosedDuringFaults = "months_closed_during_faults",
+    ClosesLost = "closes_lost_by_a_restore_or_a_rollback",
 }
 
 /// How often each mark was hit.

@@ -140,6 +140,8 @@ pub(crate) struct Knobs {
     pub(crate) has_many_gangs: bool,
     /// Sites have many small nodes, elastic jobs and network checks.
     pub(crate) has_elastic_jobs: bool,
+    /// Nodes differ in size, and most sites charge for held GPUs and have a hard budget.
+    pub(crate) has_billing: bool,
     /// Most sites separate the networks of jobs.
     pub(crate) separates_networks: bool,
     /// The interval between the checkpoints of a job with files.
@@ -249,6 +251,7 @@ impl Knobs {
             has_engines: false,
             has_many_gangs: false,
             has_elastic_jobs: false,
+            has_billing: false,
             separates_networks: false,
             save_every: Millis(Rng::of(seed, "checkpoints").range(500, 4_000)),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
@@ -398,6 +401,38 @@ impl Knobs {
             knobs.enable_engines();
         }
         knobs
+    }
+
+    /// The knobs for the world with billing. A third of its runs is calm.
+    pub(crate) fn for_billing(seed: u64) -> Self {
+        let mut rng = Rng::of(seed, "knobs for billing");
+        let mut knobs = Self {
+            has_billing: true,
+            has_engines: false,
+            has_node_attributes: false,
+            lends_cpu_and_memory: true,
+            accounts: Some(accounts::QuotaHabits { changes: rng.below(4), is_nervous: false }),
+            reservations: rng.chance(600).then_some(reservations::ReservationHabits { changes: 5 }),
+            submits: rng.range(12, 24),
+            busy_permille: 400,
+            heal_at: Time(rng.range(60_000, 80_000)),
+            ..Self::for_elastic_jobs(seed)
+        };
+        if rng.one_in(3) {
+            knobs.faults.clear();
+            knobs.prompt = true;
+            knobs.poll_every = Millis(200);
+            knobs.loss_permille = 0;
+            knobs.slow_permille = 0;
+            knobs.slow_commits_permille = 0;
+            knobs.distracted_permille = 0;
+        }
+        knobs
+    }
+
+    /// True if no fault is planned, and no message is lost or slow.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.faults.is_empty()
     }
 
     /// The gangs of several accounts compete for the networks of nodes.

@@ -11,6 +11,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{AttemptReport, Ending, Outcome};
 
 use super::NodeRef;
+use super::billing::BillingOracle;
 use super::elastic::SizeOracle;
 use crate::machine::clock::Time;
 
@@ -69,11 +70,13 @@ impl Truth {
 pub(crate) struct Oracle {
     /// What the supervisors have measured. None in a run without usage records.
     pub(crate) run_times: Option<BTreeMap<(NodeRef, LeaseId), RunTime>>,
+    pub(crate) billing: BillingOracle,
     /// The distinct user ids that launches have carried.
     pub(crate) uids: Vec<UidUse>,
     pub(crate) executing: BTreeMap<JobId, Vec<Executing>>,
     /// The attempts that have cancelled their own jobs.
     pub(crate) own_cancels: BTreeSet<(JobId, Epoch)>,
+    /// The GPUs that execute one attempt as a whole.
     pub(crate) gpus: BTreeMap<(NodeRef, GpuIndex), (LeaseId, KnownAttempt)>,
     pub(crate) started: BTreeSet<(NodeRef, LeaseId)>,
     /// The id of the image that each node of a lease has last pulled, by site.
@@ -160,7 +163,10 @@ pub(crate) struct UidUse {
 #[derive(Debug, Clone)]
 pub(crate) struct RunTime {
     pub(crate) known: KnownAttempt,
+    pub(crate) account: Option<AccountId>,
+    /// The thousandths of GPUs that it holds, and the part of them that it has requested.
     pub(crate) gpu_milli: u64,
+    pub(crate) used_milli: u64,
     pub(crate) since: Instant,
     pub(crate) ran: Option<Millis>,
     /// The site has recorded its end before giving it up.

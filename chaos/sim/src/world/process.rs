@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use gpu_agent_core::KnownAttempt;
 use specs::id::GpuIndex;
-use specs::job::JobSpec;
+use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::Ending;
 use specs::wire::image::{ImageOrder, ResolvedImage};
@@ -62,6 +62,11 @@ impl Process {
         self.next != Next::Spawn
     }
 
+    /// The thousandths that it uses of each of its GPUs.
+    pub(crate) fn share(&self) -> u64 {
+        share_of(&self.spec)
+    }
+
     pub(crate) fn is_expired(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| deadline <= now)
     }
@@ -72,4 +77,9 @@ impl Process {
             Next::Gone(Ending::Exited | Ending::Fenced | Ending::Refused | Ending::Lost) => true,
         }
     }
+}
+
+/// The thousandths that the job requests of each GPU.
+pub(crate) fn share_of(spec: &JobSpec) -> u64 {
+    u64::from(if spec.needs.gpu_milli == 0 { GPU_MILLI } else { spec.needs.gpu_milli })
 }

@@ -154,7 +154,9 @@ fn add_site(world: &mut World, index: usize) {
     };
     let count = usize::try_from(count).unwrap_or(2);
     let nodes = (0..count).map(|node| {
-        add_node(world, NodeRef { site: index, node }, per_node, |world| {
+        let is_large = world.knobs.has_billing && world.rng.chance(400);
+        let gpus = if is_large { 2 * per_node } else { per_node };
+        add_node(world, NodeRef { site: index, node }, gpus, |world| {
             classes()[usize::from(mixed && world.rng.chance(400))].clone()
         })
     });

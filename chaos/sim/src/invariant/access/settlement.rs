@@ -3,12 +3,23 @@
 
 use std::collections::BTreeSet;
 
+use federation_core::Command;
 use specs::codec::Message;
 use specs::usage::{RecordStatus, TaggedRecord, TimeSpan, UsageBatch, UsageEntry};
 
 use crate::access::world::{AccessWorld, MAIN, PEER};
 use crate::invariant::BrokenProperties;
+use crate::invariant::closed_months::{self, SiteBooks};
 use crate::world::coverage::Mark;
+
+pub(crate) fn note_close(world: &mut AccessWorld, command: &Command) {
+    let Command::CloseMonths(_) = command else { return };
+    let Some(mut month) = world.month.take() else { return };
+    let closed = closed_months::note(&mut month, &books(world));
+    world.month = Some(month);
+    world.coverage.add(Mark::MonthsClosed, closed);
+    world.coverage.add(Mark::MonthsClosedDuringFaults, closed * u64::from(world.has_faults()));
+}
 
 pub(crate) fn pending(world: &AccessWorld) -> BrokenProperties {
     let states = world.sites.iter().map(|site| &site.state);
@@ -20,6 +31,7 @@ pub(crate) fn pending(world: &AccessWorld) -> BrokenProperties {
     });
     unsettled
         .map(|state| ("usage: all records become final", format!("{:?}", state.own())))
+        .chain(world.month.iter().flat_map(|it| closed_months::pending(it, &books(world))))
         .collect()
 }
 
@@ -30,6 +42,7 @@ pub(crate) fn at_the_end(world: &AccessWorld) -> BrokenProperties {
         let detail = format!("{} batches and {} batches", main.len(), peer.len());
         broken.push(("usage: a restored site has the batches of its peer", detail));
     }
+    broken.extend(world.month.iter().flat_map(|it| closed_months::at_the_end(it, &books(world))));
     // Until it notices, a rolled-back site issues epochs again, and disputes loans that it has lost.
     if world.coverage.iter().any(|(mark, count)| mark == Mark::ControllersRolledBack && count > 0) {
         return broken;
@@ -46,6 +59,10 @@ pub(crate) fn at_the_end(world: &AccessWorld) -> BrokenProperties {
         }
     }
     broken
+}
+
+fn books(world: &AccessWorld) -> [SiteBooks<'_>; 2] {
+    [MAIN, PEER].map(|it| SiteBooks { state: &world.sites[it].state, journal: &world.usage[it] })
 }
 
 /// Encoded and sorted.
