@@ -71,7 +71,7 @@ class Reservations(UsageTest):
         site = self.found_for_restores("berlin")
         reserve(site)
         for pause, resume in [
-            ("node drain n1", "node undrain n1"),
+            ("node drain n1", "node resume n1"),
             ("quota set acme --budget-hours=0.0001 --budget-mode=stop", "quota set acme --budget-hours=100"),
         ]:
             await_more(site)
