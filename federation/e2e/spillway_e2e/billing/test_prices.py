@@ -74,6 +74,8 @@ class Prices(UsageTest):
         for line in ["site costs ls", "site show giga", "site ls", "capacity", f"job why {waiting}", "loan ls"]:
             self.assertNotRegex(home.run(ADA, *line.split(), "-o", "json"), PEER_PRICE_PATTERN, line)
         self.assertNotRegex(home.run(ADA, "usage", "export", THIS_MONTH), PEER_PRICE_PATTERN)
+        [at_peer] = [line for line in home.run(ADA, "job", "why", waiting).splitlines() if line.startswith("giga")]
+        self.assertNotRegex(at_peer, r"\d")
         self.assertIn(str(PEER_PRICE), home.run("--context=bob", "site", "costs", "ls"))
         self.assertEqual(home.items("usage", "price", "ls", "--context=bob"), [])
         home.run("job", "cancel", waiting)
