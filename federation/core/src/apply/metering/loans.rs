@@ -23,8 +23,11 @@ pub(crate) fn open(state: &mut State, job: JobId, plan: &LoanPlan, at: Timestamp
     if let Some(mut loan) = new_loan(state, job, at) {
         loan.tags = prices::with_price(state, &loan.attempt, loan.tags);
         if state.isolation().withholds_names {
-            // No other account ever gets this id, so a restored home can resolve it.
-            let uid = state.identities.get(&loan.tags.account).map_or(0, |identity| identity.uid);
+            // A user id is never reused, so a restored home can resolve it. An account without one
+            // takes that of its nearest ancestor.
+            let uids =
+                loan.tags.account.line().filter_map(|it| Some(state.identities.get(&it)?.uid));
+            let uid = uids.filter(|uid| *uid != 0).last().unwrap_or(0);
             Arc::make_mut(&mut loan.tags).alias = Some(uid);
         }
         loan.counts_allocation = state.version >= ClusterVersion::SHARED_ENGINES
