@@ -110,9 +110,9 @@ fn idle_time_is_provisional_until_the_deletion() {
 #[test]
 fn gpus_of_whole_fractional_and_exclusive_jobs_are_not_unused() {
     let mut half = job("acme/vision/ada", 1, 1);
-    half.needs.gpu_milli = 500;
+    half.needs.0.gpu_milli = 500;
     let mut exclusive = job("acme/vision", 1, 1);
-    exclusive.needs.exclusive = true;
+    exclusive.needs.0.exclusive = true;
     for (spec, unused) in [(job("acme/vision", 1, 3), 50), (half, 75), (exclusive, 0)] {
         let mut site = reserved_site();
         site.submit(1, spec);
