@@ -38,9 +38,9 @@ crate::message! {
     /// rollback, but they order no messages, because a thief may have sent them.
     #[derive(Copy, Default)]
     pub struct FormerRevisions {
-        /// Of the site's orders.
+        /// The last one in the site's orders.
         1 => obeyed: Revision,
-        /// Of the site's reports.
+        /// The last one in the site's reports.
         2 => seen: Revision,
     }
 

@@ -383,7 +383,8 @@ fn a_rotation_replaces_the_requests_that_still_need_their_token() {
     }));
     let [former, ca, key, next, signature] = [1, 2, 3, 4, 5].map(|byte| Blob(vec![byte]));
     let chain = KeyChain { records: vec![RotationRecord { number: 0, ca, next, signature }] };
-    let rotation = RotateAuthority { chain, key, former, is_unprepared: true };
+    let rotation =
+        RotateAuthority { chain, key, former, is_unprepared: true, may_be_rolled_back: false };
     assert_eq!(site.apply(Command::RotateAuthority(rotation)), Reply::Done);
     assert_eq!(refusal(site.enrol_temporary(2, 0, 2)), Some(FaultCode::TokenExpired));
     site.advance(NEXT_PLAN);
