@@ -225,7 +225,7 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
     rows
 }
 
-fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 8] {
+fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 9] {
     let policy = &settings.policy;
     let guests = match settings.closed_nodes {
         0 => policy.guests.to_string(),
