@@ -95,7 +95,7 @@ fn surely_spent(world: &World, site: usize, account: &AccountId) -> u64 {
             && time.account.as_ref().is_some_and(|it| it.is_within(account));
         if is_charged && (time.ran.is_none() || time.is_reported) {
             let unheard = if at.site == site { Millis::ZERO } else { unheard(world, site, time) };
-            spent += world.run_time(*at, time).minus(unheard).0 * time.gpu_milli;
+            spent += world.measured_time(*at, time).minus(unheard).0 * time.gpu_milli;
         }
     }
     for ((at, owner), unused) in &world.oracle.billing.unused {

@@ -190,7 +190,7 @@ fn count_accounts(world: &World, site: usize) -> BTreeMap<AccountId, AccountTime
         let Some(account) = time.account.clone().filter(|_| time.known.home == home.name) else {
             continue;
         };
-        let ran = world.run_time(*at, time).0;
+        let ran = world.measured_time(*at, time).0;
         let sums = accounts.entry(account).or_default();
         sums.held.add_run(ran * time.gpu_milli, time.is_reported);
         sums.used.add_run(ran * time.used_milli, time.is_reported);

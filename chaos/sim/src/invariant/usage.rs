@@ -100,7 +100,7 @@ fn miscounted(world: &World) -> BrokenProperties {
         if world.sites[at.site].log.latest().version < ClusterVersion::USAGE {
             continue;
         }
-        let ran = world.run_time(*at, time);
+        let ran = world.measured_time(*at, time);
         let times = attempts.entry((time.known.job, time.known.epoch)).or_default();
         times.measured += ran.0 * time.gpu_milli;
         times.reported += u64::from(time.is_reported) * ran.0 * time.gpu_milli;

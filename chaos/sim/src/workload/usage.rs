@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    pub(crate) fn run_time(&self, at: NodeRef, time: &RunTime) -> Millis {
+    pub(crate) fn measured_time(&self, at: NodeRef, time: &RunTime) -> Millis {
         time.ran.unwrap_or_else(|| self.clock(self.node(at).machine).since(time.since))
     }
 
