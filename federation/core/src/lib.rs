@@ -55,11 +55,11 @@ pub use command::{
     EndOldTerms, EndPermits, EnrolNode, EvictJobs, ExpireGrant, FenceNode, FoundSite, GrantPart,
     IssueNodesToken, IssueToken, LeasePlan, LoanPlan, MarkNode, MoveController, MovePeer,
     NewPermit, PartPlan, PeerRecord, PermitBurnIns, PermitEnd, PreemptJobs, RecallGrant,
-    ReclaimGpus, RecordFeatures, RecordHealth, RecordParts, RecordProofs, RegisterNode,
-    RemoveController, RemoveDataSet, RemoveNode, RemoveQuota, RemoveToken, Reply, RequestBurnIns,
-    ResolvedDependency, ReturnGrant, SetCosts, SetDataSet, SetHealthLimits, SetLink, SetPriorities,
-    SetQuota, SetSite, SetTimeLimit, SetTrust, SetVersion, SetWeights, SuspectNode, SuspectPeer,
-    WithdrawLoans,
+    ReclaimGpus, ReclaimLoans, RecordFeatures, RecordHealth, RecordParts, RecordProofs,
+    RegisterNode, RemoveController, RemoveDataSet, RemoveNode, RemoveQuota, RemoveToken, Reply,
+    RequestBurnIns, ResolvedDependency, ReturnGrant, SetCosts, SetDataSet, SetHealthLimits,
+    SetLink, SetPriorities, SetQuota, SetSite, SetTimeLimit, SetTrust, SetVersion, SetWeights,
+    SuspectNode, SuspectPeer, WithdrawLoans,
 };
 pub use command::{
     AddUser, AddUserToken, Audited, Committed, CountedRefusal, MergeRevocations, NewToken,

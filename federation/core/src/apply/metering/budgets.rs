@@ -1,5 +1,6 @@
 //! Sets budgets, and charges final records to them.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use specs::id::AccountId;
@@ -45,7 +46,11 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetBudget) -> R
 
 pub(crate) fn set_spent(state: &mut State, fx: &mut Effects, command: &SetSpentBudgets) -> Reply {
     let revision = state.revision;
-    state.agreed.spent_budgets = command.accounts.iter().map(|it| (it.clone(), revision)).collect();
+    // The command may have been planned before a mark.
+    let marked = state.budgets.iter().filter(|(_, budget)| budget.stopped_at.is_some());
+    let accounts = command.accounts.iter().chain(marked.map(|(account, _)| account));
+    let spent: BTreeSet<AccountId> = accounts.cloned().collect();
+    state.agreed.spent_budgets = spent.into_iter().map(|it| (it, revision)).collect();
     fx.insert(Effect::Plan);
     Reply::Done
 }
