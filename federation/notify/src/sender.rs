@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use fabric_daemon::{beside, collection_gauge};
 use fabric_quic::env::Env;
-use fabric_quic::pki::pin_of;
 use federation_client::{Client, ClientError, ClientResult};
-use specs::codec::Blob;
 use specs::fault::FaultCode;
 use specs::id::SiteId;
 use specs::unit::{Instant, Millis, Timestamp};
@@ -90,9 +88,7 @@ impl Sender {
             )));
         }
         let file = StateFile::open(dir)?;
-        let pin = pin_of(client.env(), &client.founding_ca())
-            .map_err(|error| ClientError::internal(error.to_string()))?;
-        let mut state = file.load(Blob(pin.to_vec()))?;
+        let mut state = file.load(client.site().to_string())?;
         // The operator may have corrected the settings.
         state.outbox.refused.values_mut().for_each(|refused| refused.due = Timestamp::ZERO);
         let env = client.env().clone();

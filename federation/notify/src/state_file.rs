@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use fabric_daemon::private;
 use fabric_quic::atomic_file::{self, Flush, PRIVATE_MODE};
 use federation_client::{ClientError, ClientResult};
-use specs::codec::{Blob, Message};
+use specs::codec::Message;
 use specs::fault::FaultCode;
 
 use crate::outbox::Outbox;
@@ -20,8 +20,8 @@ specs::message! {
     pub struct SenderState {
         1 => tracker: Tracker,
         2 => outbox: Outbox,
-        /// The hash of the key with which the site was founded.
-        3 => site: Blob,
+        /// The name, because a site can replace all its keys.
+        3 => site: String,
     }
 }
 
@@ -41,7 +41,7 @@ impl StateFile {
         Ok(Self { path: dir.join("notifications"), _lock: lock })
     }
 
-    pub(crate) fn load(&self, site: Blob) -> ClientResult<SenderState> {
+    pub(crate) fn load(&self, site: String) -> ClientResult<SenderState> {
         let bytes = match fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(SenderState { site, ..SenderState::default() });

@@ -35,6 +35,7 @@ specs::message! {
         5 => end_events: u32,
         /// The job that the last message describes: the first failed one, or else the first one.
         6 => example: Option<Box<WatchedJob>>,
+        7 => account: Option<AccountId>,
     }
 }
 
@@ -67,6 +68,10 @@ impl Tracker {
         }
         let is_wanted = !self.is_new() && job.recipient.is_some();
         let watch = self.watches.entry(job.admitted_in).or_default();
+        // A site that was rolled back or founded again can give the revision to another tenant.
+        if watch.account.as_ref() != Some(&job.account) {
+            *watch = Watch { account: Some(job.account.clone()), ..Watch::default() };
+        }
         let messages = watch.handle_progress(&job);
         watch.handle_state(job);
         if is_wanted { messages } else { Vec::new() }

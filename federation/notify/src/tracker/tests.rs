@@ -121,3 +121,11 @@ fn a_budget_is_reported_once_for_each_level_limit_and_period() {
     });
     assert_eq!(sent, [true, false, true, false, true, true]);
 }
+
+#[test]
+fn a_reused_revision_reveals_no_job_of_another_account() {
+    let mut tracker = started();
+    read(&mut tracker, 5, &[element(0, Failed), element(1, Active)]);
+    let other = WatchedJob { account: "bolt".parse().unwrap(), ..job(5, Succeeded) };
+    assert_eq!(read(&mut tracker, 6, &[other]), ["Job a has succeeded"]);
+}
