@@ -80,10 +80,10 @@ impl Notification {
             id: format!("{account}.{purged_in}.{}.{}.{event}", renewed_at.0, limits.join(".")),
             event: event.into(),
             subject: format!("Account {account} has used {percent} % of its budget"),
+            // The users of subaccounts may know only the rounded share.
             body: format!(
-                "Budget: {}\nUsed: {}\n\nWhen it is spent, {effect}. An operator can raise it.\n",
+                "Budget: {}\n\nWhen it is spent, {effect}. An operator can raise it.\n",
                 budget.limits_text(),
-                budget.used_text()
             ),
             recipients: recipients.clone(),
             job: None,
