@@ -15,6 +15,8 @@ HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 RETAINED = {
     "agent.store.log_index.all",
     "raft.log",
+    "state.agreed.closes",
+    "state.agreed.former_names",
     "state.agreed.former_peers",
     "state.agreed.guest_uids",
     "state.agreed.included_lists",
