@@ -73,7 +73,8 @@ fn had_room(state: &State, node: &Node, new: &Lease, resource: NodeResource) -> 
             of_cpu_jobs += asked;
             continue;
         }
-        idle -= own_gpus;
+        // Fractions share a GPU.
+        idle = idle.saturating_sub(own_gpus);
         of_gpu_jobs += asked;
         if asked == 0 && resource == NodeResource::Memory {
             unnamed_memory += all * own_gpus / gpus;

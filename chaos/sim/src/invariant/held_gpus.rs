@@ -149,7 +149,9 @@ pub(super) fn unused_milli(state: &State, at: Timestamp) -> BTreeMap<AccountId, 
         return unused;
     }
     for reservation in state.reservations.values() {
-        if reservation.is_maintenance || !(reservation.start..reservation.end).contains(&at) {
+        let mut budgets = reservation.account.line().filter_map(|it| state.budgets.get(&it));
+        let is_free = reservation.is_maintenance || budgets.any(|it| it.stopped_at.is_some());
+        if is_free || !(reservation.start..reservation.end).contains(&at) {
             continue;
         }
         let nodes = reservation.nodes.iter().filter_map(|id| state.nodes.get(id));
