@@ -24,6 +24,8 @@ const ROLLBACKS: u64 = 2;
 const CUT_MAX: Millis = Millis(35_000);
 /// The wall-clock time that a restore or a rollback takes. Eras are counted in minutes.
 pub(super) const REPAIR_TIME: Millis = Millis(180_000);
+/// The bits of a revision below its era.
+const ERA_SHIFT: u32 = 36;
 
 impl AccessWorld {
     pub(super) fn inject_faults(&mut self) {
@@ -131,7 +133,9 @@ impl AccessWorld {
         let backup = self.backups[index].clone();
         let loses_close = backup.state.closes != self.sites[MAIN].state.closes;
         self.coverage.add(Mark::ClosesLost, loses_close.into());
-        self.wall = Timestamp(self.wall.0 + REPAIR_TIME.0);
+        // A recovery that a thief has caused begins an era that is ahead of the clock.
+        let era = self.sites[MAIN].state.revision.0 >> ERA_SHIFT;
+        self.wall = self.wall.max(Timestamp(era * 60_000)).after(REPAIR_TIME);
         self.audit.clone_from(&backup.audit);
         self.usage[MAIN].clone_from(&backup.usage);
         self.model.clone_from(&backup.model);
