@@ -45,11 +45,11 @@ const COLUMNS: [(&str, CellOf); 39] = [
     ("ChargePeriodStart", |it| second(it.record.period.start)),
     ("ContractedCost", cost),
     ("EffectiveCost", cost),
-    ("InvoiceIssuerName", invoice_issuer),
+    ("InvoiceIssuerName", seller),
     ("ListCost", cost),
     ("PricingQuantity", |it| quantity(it, it.record.gpu_micros)),
     ("PricingUnit", unit),
-    ("ProviderName", host),
+    ("ProviderName", seller),
     ("PublisherName", host),
     ("ServiceCategory", |_| "Compute".into()),
     ("ServiceName", |_| "Spillway GPU jobs".into()),
@@ -120,8 +120,8 @@ fn account(tagged: &TaggedRecord) -> String {
     tagged.tags.as_ref().map(|tags| text_cell(&tags.account_name())).unwrap_or_default()
 }
 
-/// The site that has set the price.
-fn invoice_issuer(tagged: &TaggedRecord) -> String {
+/// The site that has set the price. FOCUS allows a cost only if the provider issues the invoice.
+fn seller(tagged: &TaggedRecord) -> String {
     let has_tenant_price = tagged.tags.as_ref().is_some_and(|tags| tags.price.is_some());
     if has_tenant_price { home(tagged) } else { host(tagged) }
 }
