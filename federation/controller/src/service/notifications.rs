@@ -21,6 +21,8 @@ use crate::shared::Shared;
 
 /// Most changes or jobs that one answer examines.
 const EXAMINED_MAX: usize = 1_000;
+/// Beyond this many lookups in the archive, a listing is faster and keeps within the deadline.
+const LOOKUPS_MAX: usize = 50;
 /// Most budgets of one answer. Each takes a pass over the users.
 const BUDGETS_MAX: u32 = 100;
 
@@ -46,10 +48,16 @@ pub(crate) async fn events(
     let cut_at = changes.get(EXAMINED_MAX - 1).map(|change| change.position);
     // A view must not be older than its change, and the log may be ahead of the confirmed state.
     let state = shared.group.state();
+    let ids = BTreeSet::from_iter(changes.iter().filter_map(|change| match change.object {
+        ChangedObject::Job(id) => Some(id),
+        ChangedObject::Node(_) => None,
+    }));
+    if ids.iter().filter(|id| !state.jobs.contains(*id)).count() > LOOKUPS_MAX {
+        return Ok(WatchedEvents::default());
+    }
     let at = shared.env.clock.wall();
     let mut jobs = Vec::new();
-    for object in BTreeSet::from_iter(changes.into_iter().map(|change| change.object)) {
-        let ChangedObject::Job(id) = object else { continue };
+    for id in ids {
         let mut archived = None;
         if !state.jobs.contains(&id) {
             archived = shared.group.archived_job(id).await.map_err(|it| archive_fault(&it))?;
