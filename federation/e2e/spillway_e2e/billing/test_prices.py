@@ -14,6 +14,7 @@ from spillway_e2e.usage.lab import (
     restore,
     submit,
     table,
+    usage,
     wait_script,
 )
 
@@ -31,6 +32,10 @@ def add_tenants(site: Site) -> None:
 
 def output(result: subprocess.CompletedProcess[str]) -> str:
     return result.stdout + result.stderr
+
+
+def lent(site: Site) -> list[dict[str, float]]:
+    return list(report(site, "--by=peer").values())
 
 
 def used_eur(site: Site) -> float:
@@ -74,8 +79,7 @@ class Prices(UsageTest):
         for line in ["site costs ls", "site show giga", "site ls", "capacity", f"job why {waiting}", "loan ls"]:
             self.assertNotRegex(home.run(ADA, *line.split(), "-o", "json"), PEER_PRICE_PATTERN, line)
         self.assertNotRegex(home.run(ADA, "usage", "export", THIS_MONTH), PEER_PRICE_PATTERN)
-        [at_peer] = [line for line in home.run(ADA, "job", "why", waiting).splitlines() if line.startswith("giga")]
-        self.assertNotRegex(at_peer, r"\d")
+        home.wait_until("the wait has no length", lambda: "waits at home first" in home.run(ADA, "job", "why", waiting))
         self.assertIn(str(PEER_PRICE), home.run("--context=bob", "site", "costs", "ls"))
         self.assertEqual(home.items("usage", "price", "ls", "--context=bob"), [])
         home.run("job", "cancel", waiting)
@@ -121,6 +125,21 @@ class Prices(UsageTest):
             ("price rm --spilled", "no such price"),
         ]:
             self.assertIn(message, site.call("usage", *line.split()).stderr, line)
+
+    def test_waiver_returns_the_tenants_price_once(self) -> None:
+        home = self.found("berlin")
+        host = self.found_for_restores("giga", "--no-store")
+        self.resell(home, host)
+        home.run("quota", "set", "acme", "--budget-eur=1000")
+        job = submit(home, wait_script(home.directory / "gate"), ADA, "--site=giga", "--retries=0")
+        await_state(home, job, "running")
+        host.wait_until("it is metered", lambda: sum(it["gpu_hours"] for it in lent(host)) > 0.003)
+        host.nodes[0].stop()
+        home.wait_until("the loss is marked", lambda: usage(home, job)["lost_gpu_hours"] > 0)
+        [credit] = home.items("usage", "credit", "waive", THIS_MONTH)
+        self.check_rate(credit, "eur", 360)
+        self.assertEqual(home.items("usage", "credit", "waive", THIS_MONTH), [])
+        self.check_tenants_views_agree(home, 0)
 
     def test_fetched_records_get_the_prices_of_the_backup(self) -> None:
         home = self.found_for_restores("berlin", "--no-store")
