@@ -109,7 +109,7 @@ class Settlement(UsageTest):
     def test_restored_sites_regain_the_close_and_the_host_no_names(self) -> None:
         home = self.home
         home.run("site", "set", "--names-at-peers=withhold")
-        home.run("quota", "set", "secret-account")
+        home.run("quota", "set", "secret-account", "--weight=1")
         backups = [back_up(self.host), back_up(home)]
         names = ["--account=secret-account", "--name=secret-name", "--label=team=secret-label"]
         submit(home, 'test "$SPILLWAY_JOB_NAME" = secret-name', "--site=giga", "--wait", *names)
