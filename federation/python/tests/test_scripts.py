@@ -46,12 +46,14 @@ def test_a_batch_script_has_the_directory_and_variables_of_its_caller(
     assert list(client.submit("a.sbatch", inherit={}).wait().logs()) == [f"{tmp_path}|||||"]
 
 
-def test_a_submitter_is_warned_that_the_site_sends_no_notifications(client: spillway.Client) -> None:
+def test_a_submitter_is_warned_that_the_site_sends_no_notifications(
+    client: spillway.Client, caplog: pytest.LogCaptureFixture
+) -> None:
     Path("a.sh").write_text("#!/bin/sh\ntrue\n")
-    with pytest.warns(Warning, match="no sender"):
-        client.submit("a.sh", notify=["end", "fail"]).wait()
-    with spillway.Executor(notify="fail", client=client) as executor, pytest.warns(Warning, match="no sender"):
+    client.submit("a.sh", notify=["end", "fail"]).wait()
+    with spillway.Executor(notify="fail", client=client) as executor:
         executor.submit(int)
+    assert caplog.text.count("no sender") == 2
 
 
 def test_a_plain_script_inherits_nothing(client: spillway.Client, monkeypatch: pytest.MonkeyPatch) -> None:
