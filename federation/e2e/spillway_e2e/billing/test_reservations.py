@@ -3,7 +3,7 @@
 import calendar
 import time
 
-from spillway_e2e.harness import NODE_FLAGS, Site, free_addresses
+from spillway_e2e.harness import NODE_FLAGS, Site, free_addresses, job_file
 from spillway_e2e.usage.lab import (
     UsageTest,
     WallClock,
@@ -52,8 +52,13 @@ class Reservations(UsageTest):
         await_more(site)
         outside = submit(site, "true", "--account=acme/speech")
         self.assertIn("holds 8 (8 reserved and unused)", site.run("job", "why", outside))
-        for flag, unused in [("--gpus=3", 5), ("--gpus=0.5", 7.5), ("--exclusive", 0), ("--reservation=launch", 7)]:
-            job = submit(site, "sleep 3600", "--account=acme/vision/ada", flag)
+        for gpus, flag, unused in [
+            ({"count": 3}, "--reservation=launch", 5),
+            ({"milli": 500}, "--no-spill", 7.5),
+            ({"count": 1}, "--exclusive", 0),
+        ]:
+            file = job_file("inside", {"resources": {"gpus": gpus}, "run": {"command": ["sleep", "3600"]}})
+            [job] = site.submit(file, "--account=acme/vision/ada", flag)
             await_state(site, job, "running")
             await_charged(site, unused)
             site.run("job", "cancel", job)
