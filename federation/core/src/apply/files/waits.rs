@@ -10,7 +10,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{Epoch, JobId, NodeId, Revision};
+use specs::id::{Epoch, JobId, NodeId, Revision, SiteId};
 use specs::job::files::FileSpec;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
@@ -95,6 +95,26 @@ pub(crate) fn handle_retry(state: &mut State, end: &AttemptEnd) {
         block(state, end.job, FileWait { kind: FileWaitKind::Checkpoint, epoch: end.epoch });
     }
     await_inputs(state, end.job);
+}
+
+/// Call this when a silent host reports again. A job that a budget has kept queued since its loan
+/// expired there waits for the checkpoint that it has saved at the expiry.
+pub(crate) fn handle_host_return(state: &mut State, host: &SiteId) {
+    let mut waits = Vec::new();
+    for (id, record) in state.job_files.iter() {
+        let Some(job) = state.jobs.get(id).filter(|job| job.is_queued()) else { continue };
+        let attempt = job.attempts.last().filter(|it| it.is_over_budget && it.host == *host);
+        let outcome = attempt.and_then(|attempt| attempt.outcome.as_ref());
+        if outcome.is_some_and(|outcome| outcome.ending == Ending::Lost)
+            && job.spec.files().is_some_and(|files| files.checkpoint.is_some())
+            && !record.is_all_nodes(record.ended_nodes.len())
+        {
+            waits.push((*id, FileWait { kind: FileWaitKind::Checkpoint, epoch: job.epoch }));
+        }
+    }
+    for (id, wait) in waits {
+        block(state, id, wait);
+    }
 }
 
 /// True if other nodes of a lost gang may still send a checkpoint.

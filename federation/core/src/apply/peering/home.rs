@@ -268,6 +268,7 @@ pub(crate) fn clear_suspicion(
     match state.agreed.peers.get_mut(&command.peer) {
         Some(peer) if peer.suspicion == Some(command.suspicion) => {
             peer.suspicion = None;
+            apply::files::waits::handle_host_return(state, &command.peer);
             fx.insert(Effect::Plan);
             fx.insert(Effect::SyncPeer(command.peer.clone()));
             Reply::Done
