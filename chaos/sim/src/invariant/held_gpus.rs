@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use federation_core::{JobPhase, Node, State};
+use federation_core::{Command, JobPhase, Node, State};
 use specs::gpu::GpuState;
 use specs::id::AccountId;
 use specs::unit::{Millis, Timestamp};
@@ -19,6 +19,7 @@ use crate::world::process::share_of;
 use crate::world::{CtlRef, NodeRef, World};
 
 const CHARGED: &str = "billing: an exclusive job is charged for its nodes";
+const ONCE: &str = "billing: a reservation is charged for the GPUs that no job holds";
 const HELD: &str = "billing: an account's records have the GPUs that it held";
 const USED: &str = "billing: an account's records have the GPUs that it used";
 
@@ -118,6 +119,21 @@ pub(super) fn on_commit(
         }
     }
     found
+}
+
+/// Compares the rates that a command has just stored. They have no tolerance.
+pub(super) fn on_count(command: &Command, after: &State) -> Option<(&'static str, String)> {
+    let at = if let Command::CommitPlan(plan) = command {
+        plan.at
+    } else if let Command::CountReservations(count) = command {
+        count.at
+    } else {
+        return None;
+    };
+    let unused: u64 = unused_milli(after, at).values().sum();
+    let rates = after.reservation_meters.values().flat_map(|meter| &meter.classes);
+    let charged: u64 = rates.map(|rate| rate.terms.gpu_milli).sum();
+    (charged != unused).then(|| (ONCE, format!("{unused} are unused, and {charged} are charged")))
 }
 
 pub(super) fn at_the_end(world: &mut World) -> BrokenProperties {

@@ -244,6 +244,7 @@ impl World {
             self.coverage.add(Mark::MonthsClosedDuringFaults, closed * u64::from(!self.healing));
         }
         let mut found = super::held_gpus::on_commit(self, site, before, after);
+        found.extend(super::held_gpus::on_count(command, after));
         found.extend(super::hard_budgets::on_commit(self, before, after));
         found.extend(s6_quota::with_reservations(self, command, before, after));
         found

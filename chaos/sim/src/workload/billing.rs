@@ -63,12 +63,18 @@ impl World {
         if spec.nodes == 1 && rng.chance(400) {
             spec.gpus_per_node = GpuCount(1);
             spec.needs.0.gpu_milli = rng.pick(&[250, 300, 500]);
+        } else if rng.chance(250) {
+            spec.placement.spill = true;
+            spec.placement.sites = vec![self.sites[usize::from(site == 0)].name.clone()];
+            spec.needs.0.cpu_milli = 0;
+            spec.needs.0.memory_mib = 0;
         }
-        if rng.chance(150) {
+        if rng.chance(250) {
             spec.command = vec![ENDLESS_COMMAND.into()];
+            spec.time_limit = Millis::ZERO;
         }
         let reservations = &self.sites[site].log.latest().reservations;
-        if let Some(reservation) = reservations.values().find(|_| rng.chance(300)) {
+        if let Some(reservation) = reservations.values().find(|_| rng.chance(500)) {
             spec.account = Some(reservation.account.clone());
         }
         self.note(|_| format!("that job has {:?} for {:?}", spec.needs, spec.account));
