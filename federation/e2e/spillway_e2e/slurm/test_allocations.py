@@ -2,6 +2,7 @@
 
 from spillway_e2e.key_rotation.lab import await_all, prepare, rotate
 from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, ordinary_site, wait_for_file
+from spillway_e2e.usage.lab import usage
 
 WAITS = "echo started >started; until [ -e done ]; do sleep 0.2; done"
 
@@ -42,6 +43,19 @@ class Allocations(EngineTest):
             with self.subTest(directives):
                 words = self.allocation(user, directives)
                 self.assertLessEqual(set(expected), set(words))
+
+    def test_an_exclusive_job_counts_the_whole_machine(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        user = User(site, "ada")
+        site.run("quota", "set", "ada", "--max=3")
+        job = user.start("sleep 2", "--exclusive")
+        self.assertIn("would hold 4", user.why(job))
+        site.run("quota", "set", "ada", "--max=4")
+        self.assertEqual(user.wait(job)["exit_code"], 0)
+        self.wait_until_released(site)
+        figures = usage(site, job)
+        self.assertAlmostEqual(figures["gpu_hours"] / figures["used_gpu_hours"], 4, delta=0.1)
 
     def test_a_running_and_a_queued_job_outlast_a_new_key_and_a_restart_of_the_engine(self) -> None:
         site = self.found()
