@@ -8,7 +8,6 @@ use specs::id::{Epoch, GpuClass, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::site::Trust;
 use specs::unit::{Millis, Timestamp};
-use specs::version::ClusterVersion;
 use specs::wire::agent::NodeFacts;
 use specs::wire::engine::{
     ATTEMPT_ATTRIBUTE, EngineDescription, ExcludedMachine, RequestOwner, attempt_attribute,
@@ -87,18 +86,7 @@ impl KnownEngine<'_> {
             .description
             .pods
             .is_none_or(|pods| fits_pod && (spec.container.is_some() || pods.has_guest_image));
-        // The loan, and so the bill, has only the requested GPUs.
-        has_pod
-            && !self.keeps_unused_gpus(state, spec)
-            && matches!(self.mismatch(state, spec), None | Some(Mismatch::NoImage))
-    }
-
-    /// True if the job would have whole machines here without requesting all their GPUs.
-    fn keeps_unused_gpus(self, state: &State, spec: &JobSpec) -> bool {
-        state.version >= ClusterVersion::BILLING
-            && spec.needs.exclusive
-            && !spec.is_exclusive_for_memory()
-            && spec.gpus_per_node < self.description.gpus_per_node
+        has_pod && matches!(self.mismatch(state, spec), None | Some(Mismatch::NoImage))
     }
 
     /// CPU, memory and time are not compared: only the cluster knows its limits.
@@ -115,9 +103,6 @@ impl KnownEngine<'_> {
         }
         let leaves_gpus = spec.takes_all_gpus() && spec.gpus_per_node < engine.gpus_per_node;
         if spec.gpus_per_node > engine.gpus_per_node || leaves_gpus {
-            return Some(Mismatch::Gpus);
-        }
-        if spec.is_cpu_only() && self.keeps_unused_gpus(state, spec) {
             return Some(Mismatch::Gpus);
         }
         if spec.max_nodes() > engine.nodes_max {

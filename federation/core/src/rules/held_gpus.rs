@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! * The number is fixed when the attempt is placed.
-//! * A guest holds exactly its request, so its home can check the bill.
+//! * A guest is charged exactly its request, so its home can check the bill.
 
 use alloc::vec;
 use alloc::vec::Vec;

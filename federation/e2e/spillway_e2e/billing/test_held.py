@@ -16,7 +16,7 @@ class HeldGpus(UsageTest):
         site = self.found("berlin")
         site.add_node("large", *NODE_FLAGS, gpus=8)
         site.add_node("small", *NODE_FLAGS, gpus=4)
-        site.wait_until("both are free", lambda: sum(it["free"] for it in site.items("capacity")) == 12)
+        site.wait_until("both are ready", lambda: [it["state"] for it in site.items("node", "ls")] == ["ready"] * 2)
         site.run("quota", "set", "acme", "--max=3")
         flags = ["--account=acme", "--exclusive"]
         submitted = site.call("job", "run", *flags, "--name=alone", "--", "sleep", "2")

@@ -50,9 +50,6 @@ fn describe(engine: KnownEngine<'_>, spec: &JobSpec, mismatch: Mismatch) -> Stri
             Some(class) => format!("has only GPUs of the class {class}"),
             None => "has no GPUs".into(),
         },
-        Mismatch::Gpus if spec.is_cpu_only() => {
-            "has nodes with GPUs, which an exclusive job without GPUs may not hold".into()
-        }
         Mismatch::Gpus => format!("has {} GPUs on each node", description.gpus_per_node),
         Mismatch::Nodes if spec.elastic.is_some() => format!(
             "may request at most {} nodes, and takes the job only at its full size",
