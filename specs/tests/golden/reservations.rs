@@ -27,6 +27,7 @@ fn reservation_view() -> client::ReservationView {
         evicts: true,
         is_maintenance: true,
         charged_milli: 7_500,
+        is_over_budget: true,
         times_left: 51,
         last_end: Timestamp(1_820_000_000_000),
     }

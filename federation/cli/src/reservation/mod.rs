@@ -91,6 +91,9 @@ fn charge_text(view: &ReservationView) -> String {
     if view.is_maintenance {
         return "only its jobs (maintenance)".into();
     }
+    if view.is_over_budget {
+        return "nothing while its hard budget is spent".into();
+    }
     format!("its jobs, and its unused GPUs ({} now)", display::decimal(view.charged_milli, 3))
 }
 
@@ -130,6 +133,8 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
     if args.maintenance {
         client.require_version(ClusterVersion::BILLING, "`--maintenance`").await?;
     }
+    let is_charged = !args.maintenance
+        && client.require_version(ClusterVersion::BILLING, "a charge").await.is_ok();
     let made = client.call(rpc::ReservationMake, &request).await?;
     client.close().await;
     let Some(view) = made.reservations.first() else {
@@ -138,7 +143,9 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
     };
     let more = repeats(view).map_or_else(String::new, |more| format!("; {more}"));
     note(&format!("from {} until {}{more}", display::local(view.start), display::local(view.end)));
-    let before = if view.evicts {
+    let before = if view.is_on {
+        "no job of another account starts there"
+    } else if view.evicts {
         "other accounts' jobs may start there until an hour before; those that still run at the \
          start are stopped"
     } else {
@@ -146,7 +153,18 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
          reservation"
     };
     note(&format!("{before}. From now on its nodes are lent to no other site"));
+    if is_charged && view.gpus.0 > 0 {
+        note(&commitment(view));
+    }
     app.output(args.format).one(view, Some(made.revision), || details(view))
+}
+
+/// The GPU-hours of all periods of a new reservation.
+fn commitment(view: &ReservationView) -> String {
+    let first = view.end.since(view.start.max(view.made_at));
+    let length = first.plus(view.end.since(view.start).times(view.times_left.into()));
+    let hours = display::decimal(length.0.saturating_mul(view.gpus.0.into()).div_ceil(3_600), 3);
+    format!("{} pays for its {} GPUs, used or not: {hours} GPU-hours", view.account, view.gpus)
 }
 
 /// Describes the remaining repetitions. `None` if there are none.

@@ -11,9 +11,9 @@ use specs::wire::client::ReservationView;
 
 use super::deadline::between;
 use super::why::messages::{span, time_limit};
-use crate::rules::fits;
-use crate::rules::metering::reservations::charged;
+use crate::rules::metering::reservations::{charged, is_stopped};
 use crate::rules::reservation::gpus_of;
+use crate::rules::{fits, held_gpus};
 use crate::state::{Job, Reservation, State};
 
 /// Every reservation, with the usage of its nodes.
@@ -42,7 +42,8 @@ fn view(
             let account = state.jobs.get(&lease.job).map(Job::account);
             if account.is_some_and(|account| reservation.serves(&account)) {
                 let part = lease.part(id).map_or(0, |part| part.gpus.len());
-                used = used.plus(GpuCount(u32::try_from(part).unwrap_or(u32::MAX)));
+                let requested = GpuCount(u32::try_from(part).unwrap_or(u32::MAX));
+                used = used.plus(requested.max(held_gpus::of_nodes(state, &lease.spec, [id])));
             } else {
                 foreign.push(lease.job);
             }
@@ -69,6 +70,7 @@ fn view(
         evicts: reservation.evicts,
         is_maintenance: reservation.is_maintenance,
         charged_milli: charged(state, reservation, at).values().sum(),
+        is_over_budget: is_stopped(state, &reservation.account),
         times_left: u32::try_from(reservation.later.len()).unwrap_or(u32::MAX),
         last_end: reservation.later.last().map_or(reservation.end, |last| last.end),
     }

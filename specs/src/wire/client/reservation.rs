@@ -67,6 +67,8 @@ crate::message! {
         1520 => is_maintenance: bool,
         /// Thousandths of GPUs for which the account pays now, although no job holds them.
         1521 => charged_milli: u64,
+        /// A hard budget of its account is spent.
+        1522 => is_over_budget: bool,
     }
 
     pub struct ReservationViews {

@@ -128,7 +128,7 @@ pub(crate) fn charged(state: &State, reservation: &Reservation, at: Timestamp) -
 }
 
 /// True if a hard budget is spent. A further charge would exceed it without bound.
-fn is_stopped(state: &State, account: &AccountId) -> bool {
+pub(crate) fn is_stopped(state: &State, account: &AccountId) -> bool {
     account.line().any(|it| state.budgets.get(&it).is_some_and(|it| it.stopped_at.is_some()))
 }
 
