@@ -2,15 +2,17 @@
 
 pub(crate) mod args;
 
+use federation_client::Client;
 use federation_client::display::{self, joined};
 use federation_client::documents::reservation::state;
 use jiff::tz::TimeZone;
 use specs::fault::FaultCode;
-use specs::id::ReservationName;
+use specs::id::{AccountId, ReservationName};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    CreateReservationRequest, DeleteReservationRequest, Empty, Period, ReservationView,
+    CreateReservationRequest, DeleteReservationRequest, Empty, Period, QuotaListRequest,
+    ReservationView,
 };
 use specs::wire::method::rpc;
 
@@ -135,6 +137,9 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
     }
     let is_charged = !args.maintenance
         && client.require_version(ClusterVersion::BILLING, "a charge").await.is_ok();
+    if is_charged {
+        warn_if_unknown(&mut client, &request.account).await;
+    }
     let made = client.call(rpc::ReservationMake, &request).await?;
     client.close().await;
     let Some(view) = made.reservations.first() else {
@@ -157,6 +162,15 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
         note(&commitment(view));
     }
     app.output(args.format).one(view, Some(made.revision), || details(view))
+}
+
+/// The site accepts an unknown account without a parent, because it may be a later user's own.
+async fn warn_if_unknown(client: &mut Client, account: &AccountId) {
+    let request = QuotaListRequest { with_guests: false };
+    let Ok(views) = client.call(rpc::QuotaList, &request).await else { return };
+    if !views.quotas.iter().any(|view| account.is_within(&view.account)) {
+        note(&format!("note: there is no account {account} yet; see `federation quota ls`"));
+    }
 }
 
 /// The GPU-hours of all periods of a new reservation.
