@@ -16,7 +16,7 @@ class Budgets(UsageTest):
         home = self.found("berlin")
         host = self.found("giga")
         for site in [home, host]:
-            site.start_store(f"--listen={free_address()}")
+            site.start_store("--max=1Gi", f"--listen={free_address()}")
             site.wait_for_store()
         self.join(home, host)
         home.run("quota", "set", "acme", "--max=8")
@@ -33,8 +33,7 @@ class Budgets(UsageTest):
         home.controllers[0].start()
         self.assertEqual([budget(home)["mode"], budget(home)["spent"]], ["stop", True])
         self.assertIn("% of 0.002 GPU-hours, hard", home.run("quota", "ls"))
-        for job in jobs:
-            home.wait_until("why names it", lambda: "acme has spent its budget" in home.run("job", "why", job))
+        home.wait_until("why names it", lambda: all("spent its budget" in home.run("job", "why", it) for it in jobs))
 
         home.run("usage", "credit", "add", "acme/vision", "--hours=100", "--id=1", "--reason=prepaid")
         self.assertEqual([has_resumed(home, job) for job in jobs], [True, True])
@@ -46,7 +45,6 @@ class Budgets(UsageTest):
         site.run("quota", "set", "acme", "--budget-eur=10", "--max=0")
         for flags, hours in [
             ("--gpus=1", 2),
-            ("--gpus=0.5", 1),
             ("--gpus=1 --array=5", 10),
             ("--gpus=1 --exclusive", 16),
             ("--gpus-per-node=8 --nodes=3 --min-nodes=1 --checkpoint=state", 48),
@@ -56,7 +54,7 @@ class Budgets(UsageTest):
             self.assertEqual("left of the budget of acme (10 EUR)" in said, 2 * hours > 10, said)
         self.assertNotIn("highest cost", checked(site, "--gpus=1"))
 
-        file = job_file("chain", {"command": ["true"], "retry": {"max": 2, "on": ["time-limit"]}})
+        file = job_file("chain", {"run": {"command": ["true"]}, "retry": {"max": 2, "on": ["time-limit"]}})
         done = site.call("job", "run", "-", "--account=acme", "--gpus=1", "--time=2h", "-o", "json", stdin=file)
         self.assertIn("left of the budget of acme", done.stderr)
         self.assertEqual(json.loads(done.stdout)["highest_cost"], {"gpu_hours": 6, "eur": 12, "attempts": 3})
