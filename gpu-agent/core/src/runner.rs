@@ -39,6 +39,8 @@ const DELETED_MAX: usize = 256;
 
 /// Attempts are warned in the last of this many equal parts of their lease.
 const WARNING_PART: u64 = 10;
+/// Answers that count down to one deadline differ by up to this much, because of their delays.
+const DEADLINE_JITTER: Millis = Millis(10_000);
 
 /// The shell's next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -143,6 +145,14 @@ impl Attempt {
         let term = given.map_or(Millis::ZERO, |given| given.since(asked_at));
         let before = core::mem::replace(&mut self.warning, Millis(term.0 / WARNING_PART));
         self.warning != before
+    }
+
+    /// True if an answer only counts down to the known end of its loan, as during a cut. The rest of
+    /// a term must not shorten the warning, or the attempt would have no time to save.
+    fn is_countdown(&self, asked_at: Instant, given: Option<Instant>) -> bool {
+        let (Limit::At(end), Some(given)) = (self.limit, given) else { return false };
+        end.0.abs_diff(given.0) <= DEADLINE_JITTER.0
+            && given.since(asked_at).0 / WARNING_PART < self.warning.0
     }
 
     fn has_ended(&self) -> bool {
@@ -658,13 +668,14 @@ impl Runner {
         let before = attempt.deadline();
         attempt.covered_until = attempt.covered_until.max(covered_until);
         let limit = limit_of(&order.validity, asked.at);
+        let given = limit.unwrap_or(attempt.limit).within(covered_until);
+        let is_countdown = given < Some(covered_until) && attempt.is_countdown(asked.at, given);
         if let Some(limit) = limit {
             attempt.limit = later(attempt.limit, limit);
         }
         let deadline = attempt.deadline();
-        let given = limit.unwrap_or(attempt.limit).within(covered_until);
         let gives_less = given < deadline;
-        let is_moved = deadline != before || gives_less;
+        let is_moved = (deadline != before || gives_less) && !is_countdown;
         if (is_moved && attempt.warn_late(asked.at, given)) || deadline != before {
             self.actions.push_back(Action::Extend { lease, deadline });
         }

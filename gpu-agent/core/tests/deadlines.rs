@@ -189,6 +189,17 @@ fn launch() -> Launch {
 }
 
 #[test]
+fn a_guest_keeps_its_warning_while_its_loan_runs_out() {
+    let mut agent = agent();
+    for second in 1..870 {
+        let delay = second % 3 * 400;
+        let remaining = Millis((900 - second) * SECOND - delay);
+        ask(&mut agent, second, 300, &LeaseValidity { kind: ValidityKind::Until, remaining });
+    }
+    assert_eq!(agent.warn_at(LEASE), Some(Instant(870 * SECOND)));
+}
+
+#[test]
 fn shortened_terms_cause_no_warning_while_answers_arrive() {
     let until =
         |seconds| LeaseValidity { kind: ValidityKind::Until, remaining: Millis(seconds * SECOND) };
