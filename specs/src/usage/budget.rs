@@ -151,8 +151,18 @@ fn percent(used: u64, limit: u64) -> u64 {
 fn amounts_text(gpu_micros: Option<u64>, nano_euros: Option<u64>) -> String {
     let hours =
         gpu_micros.map(|it| millionths_text(scale(it, 1_000_000, MICROS_PER_HOUR)) + " GPU-hours");
-    let euros = nano_euros.map(|it| millionths_text(it / 1_000) + " EUR");
+    let euros = nano_euros.map(|it| euros_text(it) + " EUR");
     hours.into_iter().chain(euros).collect::<Vec<_>>().join(" and ")
+}
+
+/// Whole euros, or two decimals. An amount below a cent has up to six.
+fn euros_text(nano_euros: u64) -> String {
+    const CENT: u64 = 10_000_000;
+    if nano_euros < CENT {
+        return millionths_text(nano_euros / 1_000);
+    }
+    let cents = nano_euros.saturating_add(CENT / 2) / CENT;
+    format!("{}.{:02}", cents / 100, cents % 100).trim_end_matches(".00").into()
 }
 
 /// A decimal number without trailing zeros.

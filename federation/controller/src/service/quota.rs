@@ -87,8 +87,7 @@ pub(crate) async fn set(
             .await?;
     }
     if let Some(change) = budget {
-        let command = SetBudget { account: account.clone(), change, at: shared.env.clock.wall() };
-        audited::propose(shared, request, Command::SetBudget(command)).await?;
+        remarks.push(set_budget(shared, request, &account, change).await?);
     }
     if let Some(storage) = storage {
         let command = SetStorageLimit { account: account.clone(), max_bytes: storage.max_bytes };
@@ -107,6 +106,26 @@ pub(crate) async fn set(
         .await?;
     }
     Ok(QuotaChanged { remarks, knows_priorities: true })
+}
+
+/// Returns a description of the resulting budget.
+async fn set_budget(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+    account: &AccountId,
+    change: BudgetChange,
+) -> Result<String, Fault> {
+    let command = SetBudget { account: account.clone(), change, at: shared.env.clock.wall() };
+    audited::propose(shared, request, Command::SetBudget(command)).await?;
+    let Some(budget) = shared.confirm().await?.budgets.get(account).copied() else {
+        return Ok(format!("{account} has no budget of its own"));
+    };
+    let limits = budget.limits_text();
+    let start = if change.is_monthly == Some(false) { ", counted from now" } else { "" };
+    let effect = if budget.is_hard { "stop" } else { "continue" };
+    Ok(format!(
+        "the budget of {account} is {limits}{start}; running jobs {effect} when it is spent"
+    ))
 }
 
 /// A change without an amount needs an existing budget, or for a removal an existing account.

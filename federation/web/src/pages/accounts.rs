@@ -172,7 +172,10 @@ fn account_row(view: &QuotaView, history: Option<&HistoryView>) -> AccountRow {
         quotas.insert(0, QuotaUse { text, bar: None });
     }
     if let Some(budget) = &view.budget {
-        quotas.push(QuotaUse { text: format!("Budget: {}", budget.summary()), bar: None });
+        let label = if budget.is_spent() { "Budget spent" } else { "Budget" };
+        let used = u32::try_from(budget.used_percent()).unwrap_or(u32::MAX).min(100);
+        let bar = Bar::default().part("own", "% used", used).part("free", "% left", 100 - used);
+        quotas.push(QuotaUse { text: format!("{label}: {}", budget.summary()), bar: Some(bar) });
     }
     let limit = view.storage_max_bytes.map(|bytes| format!(" of {}", size_text(bytes)));
     let history = history.and_then(|history| {

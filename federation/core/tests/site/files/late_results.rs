@@ -1,12 +1,13 @@
 //! The results of an attempt that was given up as lost count if its true end arrives.
 
 use federation_core::{
-    Command, RecordParts, RemoveNode, RenameNode, Reply, RevokeNode, SpaceShortage, SuspectPeer,
-    WriteKind, select_evictions,
+    Command, RecordParts, RemoveNode, RenameNode, Reply, RevokeNode, SetBudget, SpaceShortage,
+    SuspectPeer, WriteKind, select_evictions,
 };
 use specs::fault::FaultCode;
 use specs::id::{Epoch, Incarnation, JobId, NodeId, TokenId};
 use specs::unit::{Millis, Timestamp};
+use specs::usage::BudgetChange;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Ending, Outcome};
 use specs::wire::client::{JobState, ResultState};
@@ -106,6 +107,26 @@ fn the_result_of_a_lost_loan_leaves_the_host_and_is_deleted_when_another_attempt
     loan.home.finish(1);
     assert_eq!(loan.home.state.folders.len(), 0);
     assert_eq!(loan.home.files_of(1).result_state, ResultState::InTransit);
+}
+
+#[test]
+fn a_job_whose_budget_was_spent_during_a_cut_awaits_its_checkpoint_afterwards() {
+    let mut loan = Loan::running(trainer(1));
+    loan.home.raise_to(ClusterVersion::BILLING);
+    let change =
+        BudgetChange { gpu_micros: Some(0), is_hard: Some(true), ..BudgetChange::default() };
+    let budget = SetBudget { account: "ada".parse().unwrap(), change, at: loan.home.wall() };
+    loan.home.apply(Command::SetBudget(budget));
+    loan.home.poll();
+    for _ in 0..4 {
+        loan.home.advance(Millis(100_000));
+        loan.home.apply(Command::SuspectPeer(SuspectPeer { peer: "giga".parse().unwrap() }));
+        loan.home.poll();
+    }
+    assert_eq!(loan.home.state_of(1), JobState::Queued);
+    assert!(loan.home.state.file_waits.is_empty());
+    loan.exchange();
+    assert!(loan.home.state.file_waits.contains(&JobId(1)));
 }
 
 #[test]
