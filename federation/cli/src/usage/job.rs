@@ -53,7 +53,7 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
             ("Of it estimated", with_unit(Some(usage.estimated_kwh), "kWh")),
             ("Carbon", with_unit(usage.co2_kg, "kg")),
             ("Water", with_unit(usage.water_litres, "l")),
-            ("Cost", cost_text(&money)),
+            ("Cost", if rows.is_empty() { "0 EUR".into() } else { cost_text(&money) }),
             ("GPU utilization", measured(usage.gpu_utilization.map(f64::round), " %")),
             ("Idle GPUs", measured(efficiency.idle_gpus, "")),
             ("GPU memory peak", measured(efficiency.gpu_memory_peak_mib, " MiB")),

@@ -517,9 +517,10 @@ pub(super) fn placeable(shared: &Shared, state: &State, spec: &JobSpec) -> Resul
         sites.push(format!("and so on at {} more sites", reasons.len() - SITES_NAMED_MAX));
     }
     let message = format!("no site could ever run `{}`: {}", spec.name(), sites.join("; "));
-    let changes = reasons.iter().map(|it| it.change.as_str()).filter(|change| !change.is_empty());
-    let hint = match changes.collect::<Vec<_>>().first() {
-        Some(change) => format!("what would help: {change}; see `federation capacity`"),
+    let helpful = reasons.iter().filter(|why| !why.change.is_empty());
+    // A site that the job names comes first.
+    let hint = match helpful.min_by_key(|why| !spec.placement.sites.contains(&why.site)) {
+        Some(why) => format!("what would help: {}; see `federation capacity`", why.change),
         None => "see `federation capacity` for what each site has".to_owned(),
     };
     Err(Fault::new(FaultCode::Unplaceable, message).with_hint(hint))
