@@ -1,11 +1,12 @@
 //! The texts of messages.
 
-use federation_client::display::{moment, span};
+use federation_client::display::moment;
 use federation_client::documents::job::{cause_text, status_word};
 use specs::id::{AccountId, JobId, SiteId};
 use specs::job::notify::NotifyEvent;
-use specs::unit::Millis;
 use specs::wire::notification::{LowBudget, Recipient, WatchedJob, WatchedState};
+
+const ARRAY_NOTE: &str = "\nThe other jobs of the array send no message of this kind.\n";
 
 specs::message! {
     #[derive(Default)]
@@ -22,9 +23,9 @@ specs::message! {
 }
 
 impl Notification {
-    /// The subject as one line.
+    /// The subject as one line, without an encoded word that a mail reader would expand.
     pub(crate) fn title(&self, site: &SiteId) -> String {
-        format!("[{site}] {}", one_line(&self.subject))
+        format!("[{site}] {}", one_line(&self.subject).replace("=?", "= ?"))
     }
 
     /// A message about one job. `happening` continues the subject, as in "has started".
@@ -36,8 +37,8 @@ impl Notification {
         Self {
             id: format!("{}.{event}{attempt}", job.id()),
             event: event.to_string(),
-            subject: format!("Job {}{index} {happening}", job.name),
-            body: job_details(job),
+            subject: format!("Job {}{index} {happening}", label(job)),
+            body: job_details(job) + if job.array > 1 { ARRAY_NOTE } else { "" },
             recipients: job.recipient.iter().cloned().collect(),
             job: Some(job.id()),
             account: Some(job.account.clone()),
@@ -64,25 +65,32 @@ impl Notification {
         let counts = Vec::from_iter(counts).join(", ");
         message.body =
             format!("The array has {} jobs. {}:\n\n{}", job.array, message.subject, message.body);
-        message.subject = format!("Array {} has ended: {counts}", job.name);
+        message.subject = format!("Array {} has ended: {counts}", label(job));
         message
     }
 
     /// The id changes with the period, the limits and the credits, and when the budget is spent.
     pub(crate) fn of_budget(low: &LowBudget) -> Self {
         let LowBudget { account, budget, renewed_at, purged_in, recipients } = low;
-        let percent = budget.used_percent().max(if budget.is_spent() { 100 } else { 0 });
-        let event = if percent < 100 { "budget-low" } else { "budget-spent" };
-        let effect =
-            if budget.is_hard { "running jobs are stopped" } else { "no further job starts" };
+        let (event, happening) = if budget.is_spent() {
+            ("budget-spent", "has spent".into())
+        } else {
+            ("budget-low", format!("has used {} % of", budget.used_percent()))
+        };
+        let effect = match (budget.is_spent(), budget.is_hard) {
+            (false, false) => "When it is spent, no further job starts",
+            (false, true) => "When it is spent, running jobs are stopped and wait",
+            (true, false) => "No further job starts",
+            (true, true) => "Running jobs are stopped, and wait",
+        };
         let limits = [budget.gpu_micros, budget.nano_euros].map(|it| it.unwrap_or(0).to_string());
         Self {
             id: format!("{account}.{purged_in}.{}.{}.{event}", renewed_at.0, limits.join(".")),
             event: event.into(),
-            subject: format!("Account {account} has used {percent} % of its budget"),
+            subject: format!("Account {account} {happening} its budget"),
             // The users of subaccounts may know only the rounded share.
             body: format!(
-                "Budget: {}\n\nWhen it is spent, {effect}. An operator can raise it.\n",
+                "Budget: {}\n\n{effect} until the budget is raised or renewed.\n",
                 budget.limits_text(),
             ),
             recipients: recipients.clone(),
@@ -90,6 +98,11 @@ impl Notification {
             account: Some(account.clone()),
         }
     }
+}
+
+/// The name, after the number of a batch script.
+fn label(job: &WatchedJob) -> String {
+    job.script_number.map(|number| format!("{number} ")).unwrap_or_default() + &job.name
 }
 
 fn failure_text(job: &WatchedJob) -> String {
@@ -102,18 +115,15 @@ fn failure_text(job: &WatchedJob) -> String {
 }
 
 fn job_details(job: &WatchedJob) -> String {
-    let times = job.started_at.zip(job.ended_at);
     let facts = [
         ("Job", Some(job.id().to_string())),
-        ("Slurm job id", job.script_number.map(|number| number.to_string())),
         ("Account", Some(job.account.to_string())),
         ("State", Some(status_word(&job.status).into())),
         ("Exit code", job.status.exit_code.map(|code| code.to_string())),
         ("Reason", Some(one_line(&job.reason)).filter(|reason| !reason.is_empty())),
         ("Site", job.host.as_ref().map(ToString::to_string)),
-        ("Started", job.started_at.map(moment)),
+        ("Last start", job.started_at.map(moment)),
         ("Ended", job.ended_at.map(moment)),
-        ("Run time", times.map(|(start, end)| span(Millis(end.0.saturating_sub(start.0))))),
     ];
     let lines = facts.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}\n", text?)));
     format!("{}\nfederation job logs {}\n", String::from_iter(lines), job.id())

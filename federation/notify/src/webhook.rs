@@ -63,7 +63,7 @@ fn is_protected(uri: &Uri) -> bool {
     uri.scheme_str() == Some("https") || (uri.scheme_str() == Some("http") && is_local)
 }
 
-/// Chat services render `text` as markup, so it has none of a job's free text.
+/// Chat services render `text` as markup, so a job's name must form no mention or hidden link.
 fn document(site: &SiteId, message: &Notification) -> Value {
     let recipients = message.recipients.iter().map(|it| {
         json!({ "user": it.user.as_str(), "email": Some(&it.email).filter(|it| !it.is_empty()) })
@@ -72,10 +72,23 @@ fn document(site: &SiteId, message: &Notification) -> Value {
         "id": format!("{site}.{}", message.id),
         "event": message.event,
         "site": site.as_str(),
-        "text": message.title(site),
+        "text": message.title(site).replace(['<', '>', '@'], "_").replace("](", "] ("),
         "details": message.body,
         "job": message.job.map(|id| id.to_string()),
         "account": message.account.as_ref().map(ToString::to_string),
         "recipients": Vec::from_iter(recipients),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_forms_no_markup() {
+        let message =
+            Notification { subject: "<!here> @all [a](b)".into(), ..Notification::default() };
+        let text = &document(&"lab".parse().unwrap(), &message)["text"];
+        assert_eq!(text, "[lab] _!here_ _all [a] (b)");
+    }
 }

@@ -33,6 +33,7 @@ crate::message! {
     /// A job with `spec.notify`.
     pub struct WatchedJob {
         1 => status: JobStatus,
+        /// A batch script may have any text as its name.
         2 => name: String,
         3 => account: AccountId,
         /// The elements of an array share it, and no other job has it.

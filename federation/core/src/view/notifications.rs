@@ -24,6 +24,7 @@ use crate::rules::metering::credits::credits_within;
 use crate::state::access::User;
 use crate::state::{Job, State};
 
+const NAME_CHARS_MAX: usize = 100;
 const REASON_CHARS_MAX: usize = 500;
 /// For this long after a new month or a credit, the leader may still have the earlier count.
 const RENEWAL_SPAN: Millis = Millis(15_000);
@@ -50,9 +51,11 @@ pub fn watched_job(state: &State, job: &Job, at: Timestamp) -> Option<WatchedJob
     let stalled = requeued
         .clone()
         .find(|it| it.outcome.as_ref().and_then(Outcome::cause) == Some(Cause::Stalled));
+    let script = view.spec.script.as_deref();
+    let script_name = script.map(|it| it.job_name.as_str()).filter(|name| !name.is_empty());
     Some(WatchedJob {
         status: JobStatus::from(&view),
-        name: view.spec.name().into(),
+        name: script_name.unwrap_or(view.spec.name()).chars().take(NAME_CHARS_MAX).collect(),
         account: job.account(),
         admitted_in: job.order,
         array: view.spec.array,
@@ -62,11 +65,11 @@ pub fn watched_job(state: &State, job: &Job, at: Timestamp) -> Option<WatchedJob
         reason: view.reason.chars().take(REASON_CHARS_MAX).collect(),
         host: view.host,
         started_at: started.map(|attempt| attempt.started_at).next(),
-        ended_at: job.has_ended().then_some(view.finished_at),
+        ended_at: job.ended_at(),
         requeued: requeued.next().map_or(Epoch(0), |attempt| attempt.epoch),
         stalled: stalled.map_or(Epoch(0), |attempt| attempt.epoch),
         recipient: owner.and_then(|it| recipient(&it.user, state.users.get(&it.user)?, at)),
-        script_number: view.spec.script.as_ref().map(|script| script.first_number),
+        script_number: script.map(|script| script.first_number),
     })
 }
 

@@ -22,7 +22,7 @@ CERTIFICATE = (
     " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"
 )
 SCRIPT = """#!/bin/sh
-#SBATCH --gpus=1 --job-name="script Bcc: eve@example.org"
+#SBATCH --gpus=1 --job-name="größe Bcc: eve@example.org"
 #SBATCH --mail-type=begin --mail-user=eve@example.org
 #SBATCH --mail-type=END,ARRAY_TASKS
 true
@@ -157,7 +157,8 @@ class Notifications(UsageTest):
         await_mails(site, 2)
         refusal.unlink()
         await_mails(site, 3)
-        self.assertEqual([subject.split()[-1] for subject in subjects(site, "ada")], ["started", "succeeded"])
+        expected = [f"größe Bcc: eve@example.org has {verb}" for verb in ["started", "succeeded"]]
+        self.assertEqual([subject.split(" ", 2)[2] for subject in subjects(site, "ada")], expected)
         self.assertEqual(subjects(site, "bob"), ["Job late has succeeded"])
         self.assertNotIn((site.directory / "password").read_text(), sender.log.read_text())
 
