@@ -29,6 +29,8 @@ crate::message! {
         1540 => is_hard: bool,
         /// When it stopped the jobs. It counts as spent while it has this mark.
         1541 => stopped_at: Option<Timestamp>,
+        /// Only in a view: the credits that exceed the use. They add to the limits.
+        1560 => unspent_credit: Option<Spending>,
     }
 
     /// An absent field keeps its value. A change without any field removes the budget.
@@ -53,6 +55,14 @@ crate::message! {
 
 impl Spending {
     #[must_use]
+    pub fn minus(self, other: Self) -> Self {
+        Self {
+            gpu_micros: self.gpu_micros.saturating_sub(other.gpu_micros),
+            nano_euros: self.nano_euros.saturating_sub(other.nano_euros),
+        }
+    }
+
+    #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
             gpu_micros: self.gpu_micros.saturating_add(other.gpu_micros),
@@ -65,8 +75,8 @@ impl Budget {
     /// The used share of the limit that is closest to being spent, rounded down.
     #[must_use]
     pub fn used_percent(&self) -> u64 {
-        let of_time = self.gpu_micros.map(|limit| percent(self.used.gpu_micros, limit));
-        let of_money = self.nano_euros.map(|limit| percent(self.used.nano_euros, limit));
+        let of_time = self.time_limit().map(|limit| percent(self.used.gpu_micros, limit));
+        let of_money = self.money_limit().map(|limit| percent(self.used.nano_euros, limit));
         of_time.max(of_money).unwrap_or(0)
     }
 
@@ -79,8 +89,8 @@ impl Budget {
     #[must_use]
     pub fn is_exceeded_with(&self, more: Spending) -> bool {
         let total = self.used.plus(more);
-        self.gpu_micros.is_some_and(|limit| total.gpu_micros > limit)
-            || self.nano_euros.is_some_and(|limit| total.nano_euros > limit)
+        self.time_limit().is_some_and(|limit| total.gpu_micros > limit)
+            || self.money_limit().is_some_and(|limit| total.nano_euros > limit)
     }
 
     /// True if both have the same limits, period and mode.
@@ -95,8 +105,8 @@ impl Budget {
     #[must_use]
     pub fn left_text(&self) -> String {
         amounts_text(
-            self.gpu_micros.map(|limit| limit.saturating_sub(self.used.gpu_micros)),
-            self.nano_euros.map(|limit| limit.saturating_sub(self.used.nano_euros)),
+            self.time_limit().map(|limit| limit.saturating_sub(self.used.gpu_micros)),
+            self.money_limit().map(|limit| limit.saturating_sub(self.used.nano_euros)),
         )
     }
 
@@ -111,7 +121,21 @@ impl Budget {
     #[must_use]
     pub fn limits_text(&self) -> String {
         let period = if self.since.is_none() { " a month" } else { "" };
-        amounts_text(self.gpu_micros, self.nano_euros) + period
+        let limits = amounts_text(self.gpu_micros, self.nano_euros) + period;
+        let credit = self.unspent_credit.unwrap_or_default();
+        let credit = amounts_text(
+            self.gpu_micros.and(Some(credit.gpu_micros)).filter(|it| *it > 0),
+            self.nano_euros.and(Some(credit.nano_euros)).filter(|it| *it > 0),
+        );
+        if credit.is_empty() { limits } else { format!("{limits} plus a credit of {credit}") }
+    }
+
+    fn time_limit(&self) -> Option<u64> {
+        Some(self.gpu_micros?.saturating_add(self.unspent_credit.unwrap_or_default().gpu_micros))
+    }
+
+    fn money_limit(&self) -> Option<u64> {
+        Some(self.nano_euros?.saturating_add(self.unspent_credit.unwrap_or_default().nano_euros))
     }
 
     #[must_use]

@@ -50,6 +50,7 @@ pub(crate) const BUDGET: Budget = Budget {
     nano_euros: Some(2),
     since: Some(Timestamp(3)),
     used: Spending { gpu_micros: 4, nano_euros: 5 },
+    unspent_credit: Some(Spending { gpu_micros: 6, nano_euros: 7 }),
     is_hard: true,
     stopped_at: Some(Timestamp(6)),
 };

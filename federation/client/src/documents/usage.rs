@@ -97,6 +97,10 @@ document! {
         /// Null for no limit.
         eur: Option<f64> = budget.nano_euros.map(|it| in_units(it, BILLION)),
         used_eur: f64 = in_units(budget.used.nano_euros, BILLION),
+        /// The credited GPU-hours that exceed the use. They add to the limit.
+        credit_hours: f64 = in_units(budget.unspent_credit.unwrap_or_default().gpu_micros, MICROS_PER_HOUR),
+        /// The same in euros.
+        credit_eur: f64 = in_units(budget.unspent_credit.unwrap_or_default().nano_euros, BILLION),
         /// `month` or `once`.
         period: &'static str = if budget.since.is_none() { "month" } else { "once" },
         /// The start of a budget that does not renew, in milliseconds since 1970.

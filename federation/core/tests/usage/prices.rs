@@ -117,10 +117,28 @@ fn credit_and_its_reversal_each_count_once() {
 }
 
 #[test]
+fn credit_beyond_the_use_adds_to_the_limit() {
+    let mut site = busy_site(ClusterVersion::BILLING);
+    site.advance(HOUR);
+    finish(&mut site, HOUR);
+    set_budget(&mut site, 0, None);
+    credit(&mut site, 5, false);
+    assert_eq!(used_hours(&mut site), 0);
+    let budget = site.leader.budget(&site.state, &"acme".parse().unwrap()).unwrap();
+    assert!(!budget.is_spent());
+    assert_eq!(budget.left_text(), "3 GPU-hours");
+}
+
+#[test]
 fn purge_removes_prices_and_credits() {
     let mut site = acme_site();
     set_price(&mut site, "acme/vision", false, "", 2);
-    credit(&mut site, 1, false);
+    assert!(matches!(credit(&mut site, 1, false), Reply::Refused(_)), "it has had no job");
+    site.submit(1, job("acme/vision", 1, 2));
+    site.poll();
+    report(&mut site, running(1), Millis::ZERO);
+    finish(&mut site, Millis::ZERO);
+    assert_eq!(credit(&mut site, 1, false), Reply::Done);
     let account = "acme".parse().unwrap();
     site.apply(Command::RemoveAccount(RemoveAccount { account, listed_in: Revision(0) }));
     assert!(site.state.prices.is_empty() && site.state.credits.is_empty());

@@ -118,6 +118,7 @@ class Prices(UsageTest):
         for line, message in [
             ("credit add acme --eur=2 --id=t7 --reason=x", "another amount"),
             ("credit add acem --eur=2 --id=t8 --reason=x", "no account acem"),
+            ("credit add acme/typo --eur=2 --id=t8 --reason=x", "no account acme/typo"),
             ("credit add acme --eur=0 --id=t8 --reason=x", "above zero"),
             ("credit add acme --eur=1 --id=t8 --reason=", "one line"),
             ("credit reverse acme --id=t8 --reason=x", "no credit t8"),
@@ -125,6 +126,8 @@ class Prices(UsageTest):
             ("price rm --spilled", "no such price"),
         ]:
             self.assertIn(message, site.call("usage", *line.split()).stderr, line)
+        site.run("usage", "credit", "add", "acme", "--eur=500", "--id=t9", "--reason=prepaid")
+        site.wait_until("the rest is shown", lambda: "plus a credit of" in site.run(ADA, "quota", "ls"))
 
     def test_waiver_returns_the_tenants_price_once(self) -> None:
         home = self.found("berlin")

@@ -17,7 +17,7 @@ use specs::wire::client::CreditRequest;
 use super::{budget_stops, journal, prices};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{EnterCredit, Reply};
-use crate::rules::metering::credits::{credits_within, deduct};
+use crate::rules::metering::credits::{counted_amount, credits_within};
 use crate::rules::metering::tariffs::record_of;
 use crate::state::State;
 use crate::state::metering::MeteredDay;
@@ -134,7 +134,7 @@ fn remove_oldest(state: &mut State) {
     state.agreed.credits.remove(&oldest.key);
     for account in oldest.key.account.line() {
         if let Some(budget) = state.agreed.budgets.get_mut(&account) {
-            deduct(budget, &oldest, oldest.entered_at);
+            budget.used = budget.used.minus(counted_amount(budget, &oldest, oldest.entered_at));
         }
     }
 }

@@ -28,6 +28,8 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetPrices) -> R
             return Reply::Refused(Fault::new(FaultCode::InvalidArgument, message));
         }
         if let Some(account) = &scope.account
+            // A subaccount may get its price before its first job.
+            && !account.line().any(|it| state.quotas.contains(&it))
             && let Err(fault) = check_account(state, account)
         {
             return Reply::Refused(fault);
@@ -44,12 +46,10 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetPrices) -> R
     Reply::Done
 }
 
-/// Accepts an account with usage, and the ancestors and subaccounts of an existing one.
+/// Accepts an account with usage, a quota or an identity, and the ancestors of such accounts.
 pub(super) fn check_account(state: &State, account: &AccountId) -> Result<(), Fault> {
     let mut known = state.quotas.keys().chain(state.identities.keys());
-    if state.spending.contains(account)
-        || known.any(|it| account.is_within(it) || it.is_within(account))
-    {
+    if state.spending.contains(account) || known.any(|it| it.is_within(account)) {
         return Ok(());
     }
     Err(Fault::new(FaultCode::NotFound, format!("there is no account {account}"))

@@ -64,7 +64,7 @@ impl UsageReview {
     pub(crate) fn budget(&self, state: &State, account: &AccountId) -> Option<Budget> {
         let budget = state.budgets.get(account)?;
         let reviewed = self.budgets.get(account).filter(|it| it.since == budget.since)?;
-        Some(Budget { used: reviewed.used, ..*budget })
+        Some(Budget { used: reviewed.used, unspent_credit: reviewed.unspent_credit, ..*budget })
     }
 
     /// An estimate may fall after a cut or a change of leader, so only final records lift a mark.
@@ -86,11 +86,9 @@ impl UsageReview {
 
     fn has_limits_of(&self, state: &State) -> bool {
         self.budgets.keys().eq(state.budgets.keys())
-            && self
-                .budgets
-                .values()
-                .zip(state.budgets.values())
-                .all(|(reviewed, budget)| Budget { used: budget.used, ..*reviewed } == *budget)
+            && self.budgets.values().zip(state.budgets.values()).all(|(reviewed, budget)| {
+                Budget { used: budget.used, unspent_credit: None, ..*reviewed } == *budget
+            })
     }
 }
 

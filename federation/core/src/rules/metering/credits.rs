@@ -2,7 +2,7 @@
 
 use specs::id::{AccountId, RequestId};
 use specs::unit::Timestamp;
-use specs::usage::{AccountCredit, Budget, CreditKey};
+use specs::usage::{AccountCredit, Budget, CreditKey, Spending};
 
 use super::budgets::{period_of, with_final_records};
 use crate::state::State;
@@ -27,19 +27,19 @@ pub(crate) fn recorded_budget(state: &State, account: &AccountId, at: Timestamp)
 pub(crate) fn after_credits(
     state: &State,
     account: &AccountId,
-    mut budget: Budget,
+    budget: Budget,
     at: Timestamp,
 ) -> Budget {
-    for credit in credits_within(state, account) {
-        deduct(&mut budget, credit, at);
-    }
-    budget
+    let amounts = credits_within(state, account).map(|credit| counted_amount(&budget, credit, at));
+    let credited = amounts.fold(Spending::default(), Spending::plus);
+    let unspent_credit = Some(credited.minus(budget.used)).filter(|it| *it != Spending::default());
+    Budget { used: budget.used.minus(credited), unspent_credit, ..budget }
 }
 
-/// Deducts the credit if it counts for the budget at that time.
-pub(crate) fn deduct(budget: &mut Budget, credit: &AccountCredit, at: Timestamp) {
-    if credit.reversed_at.is_none() && period_of(budget, at).contains(credit.entered_at) {
-        budget.used.gpu_micros = budget.used.gpu_micros.saturating_sub(credit.amount.gpu_micros);
-        budget.used.nano_euros = budget.used.nano_euros.saturating_sub(credit.amount.nano_euros);
+/// What the credit gives back to the budget at that time.
+pub(crate) fn counted_amount(budget: &Budget, credit: &AccountCredit, at: Timestamp) -> Spending {
+    if credit.reversed_at.is_some() || !period_of(budget, at).contains(credit.entered_at) {
+        return Spending::default();
     }
+    Spending { gpu_micros: credit.amount.gpu_micros, nano_euros: credit.amount.nano_euros }
 }
