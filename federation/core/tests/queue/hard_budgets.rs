@@ -1,7 +1,8 @@
 //! A hard budget stops jobs at home and at a peer.
 
 use federation_core::{
-    Command, Leader, ReclaimLoans, Reply, SetBudget, SuspectPeer, check_hard_budget,
+    Command, Leader, ReclaimLoans, Reply, SetBudget, SetSpentBudgets, SuspectPeer,
+    check_hard_budget,
 };
 use specs::id::{Epoch, SiteId};
 use specs::job::{JobSpec, OnPartition};
@@ -114,6 +115,13 @@ fn a_falling_estimate_releases_no_job_until_the_budget_renews() {
         site.poll();
     }
     assert!(site.state.spent_budgets.is_empty());
+}
+
+#[test]
+fn a_review_that_was_planned_before_a_stop_releases_no_job() {
+    let mut site = cut_off();
+    site.apply(Command::SetSpentBudgets(SetSpentBudgets { accounts: Vec::new() }));
+    assert!(!site.state.spent_budgets.is_empty());
 }
 
 #[test]
