@@ -59,7 +59,7 @@ pub(crate) fn count(state: &mut State, fx: &mut Effects, at: Timestamp) {
         let known = take_counted(state, &reservation.key(), at);
         let Some(mut meter) = known.or(reservation.is_on(at).then_some(first)) else { continue };
         for unused in &mut meter.classes {
-            let until = if unused.may_continue(state) { at } else { Timestamp(u64::MAX) };
+            let until = if unused.may_continue(state, at) { at } else { Timestamp(u64::MAX) };
             emit(state, fx, unused, until);
         }
         set_rates(state, name, reservation, &mut meter, at);

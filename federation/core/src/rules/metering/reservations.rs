@@ -75,12 +75,11 @@ impl UnusedGpus {
 
     /// False if the open record has to end. A budget that began within it counts a proportional
     /// share, although the unused time may all precede it.
-    pub(crate) fn may_continue(&self, state: &State) -> bool {
+    pub(crate) fn may_continue(&self, state: &State, at: Timestamp) -> bool {
         let mut budget_starts =
             self.tags.account.line().filter_map(|it| state.budgets.get(&it)?.since);
-        let opened_at = self.days.last().map(|day| day.period.start);
-        self.has_current_prices(state)
-            && opened_at.is_none_or(|opened_at| budget_starts.all(|since| since <= opened_at))
+        let opened_at = self.days.last().map_or(at, |day| day.period.start);
+        self.has_current_prices(state) && !budget_starts.any(|it| opened_at < it && it <= at)
     }
 
     fn has_current_prices(&self, state: &State) -> bool {
@@ -154,9 +153,11 @@ fn needs_count(state: &State, reservation: &Reservation, at: Timestamp) -> bool 
         return reservation.is_on(at);
     };
     let charged = charged(state, reservation, at);
+    let mut counted = meter.clone();
+    counted.advance(at);
     !meter.rates().eq(charged.iter().map(|(class, milli)| (class, *milli)))
         || (!charged.is_empty() && at.since(meter.counted_until) >= COUNT_INTERVAL)
-        || meter.classes.iter().any(|it| it.complete_days(at) > 0 || !it.may_continue(state))
+        || counted.classes.iter().any(|it| it.complete_days(at) > 0 || !it.may_continue(state, at))
 }
 
 /// The unused thousandths of GPUs in the reservations of an account and its subaccounts. A class
