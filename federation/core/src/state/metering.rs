@@ -137,7 +137,7 @@ specs::message! {
         /// No earlier record is countersigned. Absent below `ClusterVersion::BILLING`, like the
         /// next field.
         1590 => closed_until: Timestamp,
-        /// Of both directions, for the months that are not closed.
+        /// The last batches of both directions, for the months that are not closed.
         1591 => unclosed: Vec<LastBatch>,
     }
 
