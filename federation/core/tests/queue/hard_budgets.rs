@@ -82,6 +82,9 @@ fn a_gang_waits_for_a_larger_budget_however_its_ranks_end() {
         assert_eq!(site.state_of(1), JobState::Queued);
         assert!(site.state.repairs.is_empty());
         set_budget(&mut site, AMPLE);
+        // The first poll opens the queue, and the second places the job.
+        site.poll();
+        site.advance(Millis(1_000));
         site.poll();
         let job = record(&site, 1);
         assert_eq!((job.epoch, job.losses, job.preemptions), (Epoch(2), 0, 0));

@@ -128,6 +128,9 @@ fn remedy(job: &Job, silence: Option<Millis>, timeout: Millis) -> String {
         OnPartition::Restart if job.cancel => {
             format!("a working link; otherwise the job ends in {left}")
         }
+        OnPartition::Restart if job.attempts.last().is_some_and(|it| it.is_over_budget) => {
+            format!("a working link; otherwise the attempt ends in {left}")
+        }
         OnPartition::Restart => {
             format!("a working link; otherwise the job restarts elsewhere in {left}")
         }
