@@ -71,7 +71,11 @@ fn full_history_keeps_the_price_of_earlier_time() {
     let mut site = busy_site(BILLING);
     site.advance(HOUR);
     for step in 0..4_100 {
-        set_prices(&mut site, 2, 8 + step % 2);
+        let energy = Some(MicroEuro(8_000_000 + step));
+        let request = SetCostsRequest { energy, ..SetCostsRequest::decode(&[]).unwrap() };
+        let command = Command::SetCosts(SetCosts { request, at: site.wall() });
+        // The fixture would encode the whole history after each command.
+        federation_core::apply(&mut site.state, &command);
         site.advance(Millis(1));
     }
     finish(&mut site, HOUR);
