@@ -7,7 +7,7 @@ use specs::id::{AccountId, LeaseId, SiteId};
 use specs::unit::Millis;
 use specs::usage::TimeSpan;
 
-use super::NodeRef;
+use super::node_ref::NodeRef;
 use crate::machine::clock::Time;
 
 /// Wall clocks jump by this much, because sites close a month 15 minutes after its end.
