@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use federation_core::{Command, State};
 use specs::site::PeeringStage;
-use specs::usage::{RecordStatus, TaggedRecord, TimeSpan};
+use specs::usage::{RecordStatus, TaggedRecord, TimeSpan, UsageRecord};
 use specs::version::ClusterVersion;
 
 use super::BrokenProperties;
@@ -73,7 +73,7 @@ pub(super) fn at_the_end(world: &World) -> BrokenProperties {
             let signs = attempt.home != attempt.host
                 && parties.clone().all(|it| it.log.latest().version >= ClusterVersion::USAGE);
             let is_agreed = *status == RecordStatus::Countersigned
-                && parties.all(|party| party.log.records().any(|it| it.record == *record));
+                && parties.all(|party| has_copy(party, site, record));
             if is_settled && signs && !is_agreed {
                 broken.push((
                     "usage: both sites sign",
@@ -83,6 +83,18 @@ pub(super) fn at_the_end(world: &World) -> BrokenProperties {
         }
     }
     broken
+}
+
+/// The lost time is not signed, and a site below `BILLING` does not store it.
+fn has_copy(party: &Site, owner: &Site, record: &UsageRecord) -> bool {
+    let version = party.log.latest().version.min(owner.log.latest().version);
+    party.log.records().any(|it| {
+        let mut copy = it.record.clone();
+        if version < ClusterVersion::BILLING {
+            copy.lost_micros = record.lost_micros;
+        }
+        copy == *record
+    })
 }
 
 pub(super) fn books(sites: &[Site]) -> Vec<SiteBooks<'_>> {
