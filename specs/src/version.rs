@@ -95,6 +95,8 @@ impl ClusterVersion {
     /// Held GPUs, hard budgets, tenant prices, closed months and notifications:
     /// `specs/decisions/0107-held-gpus.md`.
     pub const BILLING: Self = Self(33);
+    /// Addresses of jobs, their keys, and notebooks: `specs/decisions/0113-endpoints.md`.
+    pub const ENDPOINTS: Self = Self(34);
 
     #[must_use]
     pub fn next(self) -> Self {

@@ -7,7 +7,7 @@ use crate::command::Reply;
 use crate::state::State;
 
 /// The site version that introduces this feature.
-pub(crate) const SINCE: ClusterVersion = ClusterVersion(34);
+pub(crate) const SINCE: ClusterVersion = ClusterVersion(35);
 
 pub(crate) fn note(state: &mut State) -> Reply {
     if state.version < SINCE {

@@ -25,7 +25,7 @@ use crate::state::{State, TokenKind};
 pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NEWEST };
 
 #[cfg(not(feature = "next"))]
-const NEWEST: ClusterVersion = ClusterVersion::BILLING;
+const NEWEST: ClusterVersion = ClusterVersion::ENDPOINTS;
 #[cfg(feature = "next")]
 const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
