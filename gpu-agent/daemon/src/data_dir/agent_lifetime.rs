@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,6 +31,8 @@ const WRITING_SPAN: Millis = Millis(20_000);
 /// How long killed processes may take to exit.
 const KILL_SPAN: Millis = Millis(10_000);
 pub(crate) const PAUSE: Millis = Millis(20);
+/// How long a lock may outlast its owner.
+const RELEASE_SPAN: Millis = Millis(10_000);
 /// How many times the owner of the lock is read.
 const OWNER_READS: u32 = 10;
 /// The most pids in an error message.
@@ -94,9 +96,8 @@ impl DataDir {
         let lock_path = path.join(LOCK);
         let opened = atomic_file::private().read(true).write(true).create(true).open(&lock_path);
         let mut lock = opened.map_err(error::disk("open", &lock_path))?;
-        if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
-            let mut owner = String::new();
-            let _ = lock.read_to_string(&mut owner);
+        if !acquire(&mut lock) {
+            let owner = read_owner(&mut lock).unwrap_or_default();
             let message =
                 format!("another agent (pid {}) is using {}", owner.trim(), path.display());
             return Err(Fault::new(FaultCode::Conflict, message)
@@ -124,9 +125,7 @@ impl DataDir {
             if flock(&lock, FlockOperation::NonBlockingLockShared).is_ok() {
                 return Ok(None);
             }
-            let mut owner = String::new();
-            lock.rewind().map_err(error::disk("read", &path))?;
-            lock.read_to_string(&mut owner).map_err(error::disk("read", &path))?;
+            let owner = read_owner(&mut lock).map_err(error::disk("read", &path))?;
             let owner =
                 owner.trim().parse().ok().filter(|pid| process_table::may_have_open(*pid, &lock));
             if owner.is_some() {
@@ -232,6 +231,30 @@ impl DataDir {
         })
         .await
     }
+}
+
+/// Takes the lock, unless a running agent has it. A child of a killed agent shares that agent's lock
+/// until it executes its program, so a lock without a visible owner is awaited.
+fn acquire(lock: &mut File) -> bool {
+    for _ in 0..RELEASE_SPAN.0 / PAUSE.0 {
+        if flock(&*lock, FlockOperation::NonBlockingLockExclusive).is_ok() {
+            return true;
+        }
+        let owner = read_owner(lock).unwrap_or_default();
+        if owner.trim().parse().is_ok_and(|pid| process_table::may_have_open(pid, lock)) {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(PAUSE.0));
+    }
+    false
+}
+
+fn read_owner(lock: &mut File) -> io::Result<String> {
+    lock.rewind()?;
+    let owner = io::read_to_string(&*lock);
+    // The next owner writes its pid at this position.
+    lock.rewind()?;
+    owner
 }
 
 /// True if the directory's agent ran in this boot of this machine, and has left no process.
@@ -400,6 +423,19 @@ mod tests {
         let path = data_dir.path.clone();
         drop(data_dir);
         DataDir::lock(&path).unwrap();
+    }
+
+    #[test]
+    fn agent_waits_for_a_child_that_shares_the_lock_of_a_killed_agent() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(LOCK);
+        fs::write(&path, format!("{}\n", i32::MAX)).unwrap();
+        let lock = File::open(&path).unwrap();
+        lock.lock().unwrap();
+        let mut child = std::process::Command::new("sleep").arg("0.5").stdin(lock).spawn().unwrap();
+        DataDir::lock(directory.path()).unwrap();
+        child.wait().unwrap();
+        assert_eq!(fs::read_to_string(path).unwrap(), format!("{}\n", std::process::id()));
     }
 
     #[test]
