@@ -26,7 +26,7 @@ mod script_shape;
 pub mod secrets;
 pub mod setup;
 pub mod user_signal;
-pub(crate) mod variables;
+pub mod variables;
 pub mod versioned;
 
 use alloc::borrow::ToOwned;

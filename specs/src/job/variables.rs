@@ -14,6 +14,9 @@ pub const ENV_RESERVED: &[&str] = &[
     "WORLD_SIZE",
 ];
 
+/// The secret of an exposed job's attempt. Gateways send it as a bearer token.
+pub const ENDPOINT_SECRET_VARIABLE: &str = "SPILLWAY_ENDPOINT_SECRET";
+
 pub(crate) fn is_reserved(name: &str) -> bool {
     name.starts_with("SPILLWAY_") || ENV_RESERVED.contains(&name)
 }

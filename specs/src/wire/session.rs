@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::client::Empty;
+use super::image::Password;
 use super::method::Method;
 use super::parts::StoreAddress;
 use super::store::StoreCaller;
@@ -19,6 +20,8 @@ crate::enumeration! {
         1 => Exec = "exec",
         /// Any number of connections, each on a stream.
         2 => PortForward = "port-forward",
+        /// A gateway's connections to the exposed port of task 0.
+        3 => Serve = "serve",
     }
 }
 
@@ -87,6 +90,14 @@ crate::message! {
         2 => is_relative: bool,
     }
 
+    /// The state of a replica, as its node tells it to a gateway.
+    pub struct ReplicaNotice {
+        /// The attempt's secret, which the gateway sends as a bearer token.
+        1 => secret: Password,
+        /// A stop has begun, so the replica must get no further request.
+        2 => is_draining: bool,
+    }
+
     /// A session as a store presents it to its leader.
     pub struct SessionQuery {
         1 => caller: StoreCaller,
@@ -139,6 +150,11 @@ crate::choice! {
         2 => Port(JobPort),
         /// Carries no data, and fails when the attempt ends.
         3 => Watch(Empty),
+        /// A connection to the exposed port.
+        1770 => Exposed(Empty),
+        /// Carries a `Replica` frame at once and when a stop begins, and fails when the attempt
+        /// ends. SIGTERM waits until it is closed, for at most half the grace period.
+        1771 => WatchReplica(Empty),
     }
 
     /// A frame after the [`StreamRequest`]. The node's last frame is `Exit` or `Failed`.
@@ -155,6 +171,8 @@ crate::choice! {
         /// The command's exit code. Zero for a connection that both sides have closed.
         7 => Exit(i32),
         8 => Failed(Fault),
+        /// Sent only on a [`StreamTarget::WatchReplica`] stream.
+        1770 => Replica(ReplicaNotice),
     }
 }
 
@@ -164,7 +182,7 @@ impl SessionKind {
     pub fn method(self) -> Method {
         match self {
             Self::Exec => Method::JobExec,
-            Self::PortForward => Method::JobPortForward,
+            Self::PortForward | Self::Serve => Method::JobPortForward,
         }
     }
 }
@@ -176,6 +194,7 @@ impl StreamTarget {
         match self {
             Self::Command(_) => SessionKind::Exec,
             Self::Port(_) | Self::Watch(_) => SessionKind::PortForward,
+            Self::Exposed(_) | Self::WatchReplica(_) => SessionKind::Serve,
         }
     }
 }

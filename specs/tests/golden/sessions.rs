@@ -3,6 +3,7 @@
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, JobId, LeaseId, SessionId};
+use specs::wire::image::Password;
 use specs::wire::session::*;
 
 use super::{Sample, files, sample};
@@ -43,6 +44,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&OpenSessions { sessions: vec![query] }),
         sample(&StoreDialed { connection: connection.clone() }),
         sample(&NodeRoute { node: "n1".parse().unwrap(), lease: LeaseId(5), connection }),
+        sample(&ReplicaNotice { secret: Password("secret".into()), is_draining: true }),
         sample(&revoked),
         sample(&RevokedSessions { sessions: vec![revoked] }),
     ]

@@ -58,7 +58,9 @@ impl TaskAccess {
         let Self { client, task, .. } = self;
         let answer = match kind {
             SessionKind::Exec => client.poll(rpc::JobExec, task, Millis::ZERO).await,
-            SessionKind::PortForward => client.poll(rpc::JobPortForward, task, Millis::ZERO).await,
+            SessionKind::PortForward | SessionKind::Serve => {
+                client.poll(rpc::JobPortForward, task, Millis::ZERO).await
+            }
         };
         if answer.as_ref().is_err_and(super::lookup::is_unsupported) {
             client.require_version(ClusterVersion::SESSIONS, "a session").await?;

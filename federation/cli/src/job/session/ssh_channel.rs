@@ -191,6 +191,7 @@ async fn forward_output(
             StreamFrame::Opened(_)
             | StreamFrame::Resize(_)
             | StreamFrame::Credit(_)
+            | StreamFrame::Replica(_)
             | StreamFrame::Failed(_) => Ok(()),
         };
     }
