@@ -7,7 +7,7 @@ use std::{future, io};
 
 use clap::Args;
 use fabric_daemon::{beside, collection_gauge, systemd};
-use federation_web::{OidcOptions, TlsFiles, WebOptions, WebServer};
+use federation_web::{AppsOptions, OidcOptions, TlsFiles, WebOptions, WebServer};
 use serde_json::json;
 use specs::wire::client::{provider_name, stored_provider_name};
 
@@ -35,6 +35,16 @@ pub(crate) struct WebArgs {
     /// The address at which browsers reach a shared server; single sign-on needs it
     #[arg(long, value_name = "URL")]
     public_url: Option<String>,
+    /// Serve each endpoint at a host name under this domain [default: localhost, if only this
+    /// machine reaches the server]
+    #[arg(long, value_name = "DOMAIN")]
+    apps_domain: Option<String>,
+    /// The certificate chain for *.DOMAIN, as PEM [default: that of --tls-cert]
+    #[arg(long, requires_all = ["apps_tls_key", "apps_domain", "tls_cert"], value_name = "FILE")]
+    apps_tls_cert: Option<PathBuf>,
+    /// That certificate's private key, as PEM
+    #[arg(long, requires = "apps_tls_cert", value_name = "FILE")]
+    apps_tls_key: Option<PathBuf>,
     /// A file with the secret of the site's client at an OpenID provider; once for each provider
     /// [default: a public client]
     #[arg(long, requires = "public_url", value_name = "[PROVIDER=]FILE")]
@@ -56,17 +66,19 @@ pub(crate) struct WebArgs {
 }
 
 pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
-    let tls =
-        args.tls_cert.zip(args.tls_key).map(|(certificate, key)| TlsFiles { certificate, key });
     let options = WebOptions {
         listen: args.listen,
-        tls,
+        tls: tls_files(args.tls_cert, args.tls_key),
         is_behind_proxy: args.behind_proxy,
         upload_bytes_max: args.max_upload,
         public_url: args.public_url,
         oidc: OidcOptions {
             secrets: read_secrets(&args.oidc_secret_file)?,
             scopes: args.oidc_scopes,
+        },
+        apps: AppsOptions {
+            domain: args.apps_domain,
+            tls: tls_files(args.apps_tls_cert, args.apps_tls_key),
         },
     };
     let (client, saving) = server_client(app)?;
@@ -92,6 +104,10 @@ pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
         () = stdin_closed => {}
     }
     Ok(())
+}
+
+fn tls_files(certificate: Option<PathBuf>, key: Option<PathBuf>) -> Option<TlsFiles> {
+    Some(TlsFiles { certificate: certificate?, key: key? })
 }
 
 /// A file without a provider's name belongs to the default provider, and no other one gets it.

@@ -1,5 +1,7 @@
 //! Cookies, and the checks of a browser's origin.
 
+pub(crate) mod apps_domain;
+
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use federation_oidc::http::is_loopback;
 use specs::fault::FaultCode;

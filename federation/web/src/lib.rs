@@ -16,6 +16,7 @@
 
 mod access;
 mod api;
+mod apps;
 mod archive;
 mod browser;
 mod error;
@@ -30,6 +31,6 @@ mod sign_in;
 mod upload_dir;
 mod widgets;
 
-pub use listener::TlsFiles;
-pub use server::{WebOptions, WebServer};
+pub use listener::tls::TlsFiles;
+pub use server::{AppsOptions, WebOptions, WebServer};
 pub use sign_in::OidcOptions;

@@ -19,6 +19,7 @@ use specs::id::SiteId;
 use specs::unit::Millis;
 
 use crate::access::{Session, SiteAccess, bearer_token};
+use crate::browser::apps_domain::AppsDomain;
 use crate::browser::{BrowserPolicy, Cookie};
 use crate::error::{ApiError, ApiResult};
 use crate::listener::RemoteAddress;
@@ -33,6 +34,8 @@ pub(crate) struct ServerState {
     pub(crate) site: SiteId,
     pub(crate) access: SiteAccess,
     pub(crate) browser: BrowserPolicy,
+    /// Absent if this server passes no requests on to endpoints.
+    pub(crate) apps_domain: Option<AppsDomain>,
     /// The links that sign in at the personal servers of peers.
     pub(crate) peer_links: Mutex<BTreeMap<SiteId, String>>,
     pub(crate) is_behind_proxy: bool,

@@ -15,10 +15,11 @@ use tokio::net::TcpListener;
 
 use crate::access::SiteAccess;
 use crate::browser::BrowserPolicy;
-use crate::listener::{self, Tls, TlsFiles};
+use crate::browser::apps_domain::AppsDomain;
+use crate::listener::tls::{Tls, TlsFiles, TlsSettings};
 use crate::request::ServerState;
 use crate::sign_in::{OidcOptions, SignInState};
-use crate::{routes, upload_dir};
+use crate::{listener, routes, upload_dir};
 
 /// How often unused certificates and abandoned uploads are removed.
 const CLEANUP_INTERVAL: Millis = Millis(15_000);
@@ -34,6 +35,16 @@ pub struct WebOptions {
     /// The address under which browsers reach a shared server. Single sign-on needs it.
     pub public_url: Option<String>,
     pub oidc: OidcOptions,
+    pub apps: AppsOptions,
+}
+
+/// How endpoints are reached.
+#[derive(Default)]
+pub struct AppsOptions {
+    /// The default is `localhost` for a server that only this machine reaches.
+    pub domain: Option<String>,
+    /// The default is the page's certificate.
+    pub tls: Option<TlsFiles>,
 }
 
 /// A server whose port is open.
@@ -51,10 +62,9 @@ impl WebServer {
     /// # Errors
     /// The site does not answer, the options would expose a token, or the port cannot be opened.
     pub async fn bind(mut client: Client, options: WebOptions) -> ClientResult<Self> {
-        let WebOptions { listen, tls, is_behind_proxy, upload_bytes_max, public_url, oidc } =
+        let WebOptions { listen, tls, is_behind_proxy, upload_bytes_max, public_url, oidc, apps } =
             options;
         let public_url = public_url.as_deref().map(parse_public_url).transpose()?;
-        let tls = tls.map(Tls::load).transpose()?;
         let user = client.call(rpc::UserWhoami, &Empty {}).await?;
         let is_shared = user.role == UserRole::Gateway;
         let is_loopback = listen.ip().to_canonical().is_loopback();
@@ -87,6 +97,14 @@ impl WebServer {
             port: public_port.unwrap_or(if is_behind_proxy { HTTPS_PORT } else { address.port() }),
             is_personal: !is_shared,
         };
+        let is_local = match &public_url {
+            Some(url) => url.host().is_some_and(federation_oidc::http::is_loopback),
+            None => is_loopback && !is_behind_proxy,
+        };
+        let apps_domain = apps_domain(apps.domain.as_deref(), &browser, address, is_local)?;
+        let tls =
+            tls.map(|page| TlsSettings { page, apps: apps.tls, apps_domain: apps_domain.clone() });
+        let tls = tls.map(Tls::load).transpose()?;
         let site = client.site().clone();
         let access =
             if is_shared { SiteAccess::shared(client) } else { SiteAccess::personal(client) };
@@ -94,6 +112,7 @@ impl WebServer {
             site,
             access,
             browser,
+            apps_domain,
             peer_links: Mutex::default(),
             is_behind_proxy,
             upload_bytes_max,
@@ -169,6 +188,26 @@ impl WebServer {
             () = cleanup => {}
         }
     }
+}
+
+fn apps_domain(
+    name: Option<&str>,
+    browser: &BrowserPolicy,
+    address: SocketAddr,
+    is_local: bool,
+) -> ClientResult<Option<AppsDomain>> {
+    if name.is_none() && !is_local {
+        return Ok(None);
+    }
+    let scheme = if browser.is_https { "https" } else { "http" };
+    let page = browser.public_origin.clone().unwrap_or_else(|| format!("{scheme}://{address}"));
+    let domain = AppsDomain::new(name, page)?;
+    if browser.public_origin.is_none() && !(is_local && domain.is_local()) {
+        let message = format!("visitors of *.{} would not find the page's sign-in", domain.name());
+        return Err(ClientError::usage(message)
+            .with_hint("add --public-url; a personal server has its endpoints under `localhost`"));
+    }
+    Ok(Some(domain))
 }
 
 fn parse_public_url(text: &str) -> ClientResult<Uri> {

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::process::Stdio;
 
-use federation_web::{OidcOptions, WebOptions, WebServer};
+use federation_web::{AppsOptions, OidcOptions, WebOptions, WebServer};
 use tokio::process::Command;
 
 use super::cluster::Workspace;
@@ -37,6 +37,7 @@ async fn bind(workspace: &Workspace, site: &str) -> Outcome<WebServer> {
         upload_bytes_max: UPLOAD_BYTES_MAX,
         public_url: None,
         oidc: OidcOptions::default(),
+        apps: AppsOptions::default(),
     };
     Ok(WebServer::bind(client_of(workspace, site)?, options).await?)
 }
