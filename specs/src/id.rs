@@ -94,6 +94,10 @@ fn is_name_bytes(name: &[u8]) -> bool {
     name.len() <= NAME_LEN_MAX && name.first() != Some(&b'-') && previous.is_ascii_alphanumeric()
 }
 
+fn is_dns_label(text: &str) -> bool {
+    is_name(text) && !text.contains('.')
+}
+
 fn is_job_name(text: &str) -> bool {
     // A name must not hide the job that has it as its id.
     is_name(&text.to_ascii_lowercase().replace('_', "0")) && text.parse::<JobId>().is_err()
@@ -278,6 +282,10 @@ names! {
     StoreId[NAME_ROOM], "store name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// An S3 server that a site's stores may use: `aws-frankfurt`.
     EndpointName[NAME_ROOM], "endpoint name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
+    /// The name under which the jobs of an account are published: `chat`.
+    ExposedName[NAME_ROOM], "endpoint name (1 to 63 of a-z, 0-9, '-')", is_dns_label;
+    /// The first DNS label of an endpoint's address: `chat--acme`.
+    EndpointLabel[REQUEST_ID_ROOM], "endpoint label (1 to 63 of a-z, 0-9, '-')", is_dns_label;
     /// A person or a service that talks to a site: `admin`.
     UserId[NAME_ROOM], "user name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A user's name on the nodes: `j_doe`, `JDoe@corp.example`, `CORP\jdoe`.
@@ -314,7 +322,7 @@ macro_rules! exact {
 
 // People write a `GpuClass` in many ways: see `crate::gpu`.
 exact! { SiteId NodeId StoreId UserId UnixName JobName AccountId ReservationName DataName RequestId }
-exact! { SecretName EndpointName }
+exact! { SecretName EndpointName ExposedName EndpointLabel }
 
 impl From<&JobName> for LegacyJobName {
     /// `Align_Reads` becomes `align-reads`.

@@ -10,6 +10,7 @@ mod cpu_only;
 pub mod data_sets;
 pub mod dependency;
 pub mod elastic;
+pub mod expose;
 mod feature;
 pub mod files;
 pub mod host_list;
@@ -311,6 +312,7 @@ crate::message! {
         1100 => elastic: Option<elastic::ElasticSize>,
         /// A bit set of [`notify::NotifyEvent`]. Only the home reads this.
         1610 => notify: u32,
+        1700 => expose: Option<Box<expose::ExposeSpec>>,
     }
 }
 
@@ -505,6 +507,7 @@ impl JobSpec {
             setup: None,
             elastic: None,
             notify: 0,
+            expose: None,
             launch: OrDefault::default(),
             full_name: None,
             after: OrDefault::default(),
@@ -668,6 +671,7 @@ impl JobSpec {
             return Err(JobSpecError { path: "spec.run.command", reason });
         }
         self.setup.as_ref().map_or(Ok(()), |setup| setup.check())?;
+        self.expose.as_ref().map_or(Ok(()), |expose| expose.check(self))?;
         self.check_sizes()?;
         self.check_data()?;
         self.check_deadline()?;

@@ -32,6 +32,7 @@ crate::enumeration! {
         860 => PodObjects = "pod-objects",
         900 => DataSets = "data-sets",
         901 => Setup = "setup",
+        1700 => Expose = "expose",
     }
 }
 

@@ -51,6 +51,8 @@ const SETUP_TAG: u32 = 1030;
 const ELASTIC_TAG: u32 = 1100;
 /// The number of [`JobSpec::notify`] on the wire.
 const NOTIFY_TAG: u32 = 1610;
+/// The number of [`JobSpec::expose`] on the wire.
+const EXPOSE_TAG: u32 = 1700;
 /// The numbers of [`JobSpec::command`], [`JobSpec::env`] and [`JobSpec::workdir`]: up to 132 KiB that
 /// only the tasks read.
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
@@ -339,6 +341,12 @@ impl PackedSpec {
     #[must_use]
     pub fn notify(&self) -> u32 {
         self.field(NOTIFY_TAG).unwrap_or_default()
+    }
+
+    /// Decodes only this field.
+    #[must_use]
+    pub fn expose(&self) -> Option<super::expose::ExposeSpec> {
+        self.field(EXPOSE_TAG)
     }
 
     /// The resume policy. Decodes only this field.

@@ -438,6 +438,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.notify != 0,
         reset: |spec| spec.notify = 0,
     },
+    VersionedField {
+        name: "`spec.expose`",
+        since: ClusterVersion::ENDPOINTS,
+        kind: FieldKind::Feature(JobFeature::Expose),
+        is_set: |spec| spec.expose.is_some(),
+        reset: |spec| spec.expose = None,
+    },
 ];
 
 impl JobSpec {

@@ -138,6 +138,7 @@ fn spec(
         launch: OrDefault(launch),
         after: OrDefault(dependencies(raw.after)?),
         notify: notify(raw.notify)?,
+        expose: None,
         output_files: OrDefault(OutputFiles { stdout: raw.run.stdout, stderr: raw.run.stderr }),
         reservation: reservation(raw.reservation.as_deref())?,
         ..JobSpec::named(&name)

@@ -118,6 +118,7 @@ impl ContainerSupport {
             | JobFeature::Progress
             | JobFeature::BatchScript
             | JobFeature::Interactive
+            | JobFeature::Expose
             | JobFeature::NoGpus => true,
         }
     }

@@ -411,6 +411,15 @@ methods! {
         Client PassOn Reads Leader 4_096 10_000 BILLING;
     1612 NotifyBudgets "notify.budgets" (LowBudgetsQuery -> LowBudgets)
         Client PassOn Reads Leader 4_096 10_000 BILLING;
+    // Exposed jobs. `wire::endpoint`.
+    1700 JobServe "job.serve" (JobTask -> SessionStores)
+        Client Identify Reads Leader 4_096 10_000 ENDPOINTS;
+    1701 ExposedShow "exposed.show" (EndpointQuery -> EndpointReplicas)
+        Client Identify Reads Leader 4_096 10_000 ENDPOINTS;
+    1702 ExposedList "exposed.list" (Empty -> EndpointViews)
+        Client Read Reads Leader 4_096 10_000 ENDPOINTS;
+    1703 ExposedAnnounce "exposed.announce" (AppsAddress -> Empty)
+        Client Identify Reads Leader 4_096 10_000 ENDPOINTS;
     // Buckets.
     980 EndpointAdd "endpoint.add" (EndpointAdd -> Empty)
         Client Administer Changes Leader 0x1_0000 10_000 DATA;

@@ -5,6 +5,7 @@ pub mod bucket;
 pub mod cached_copies;
 pub(crate) mod cause;
 pub mod client;
+pub mod endpoint;
 pub mod engine;
 pub mod failure;
 pub mod image;

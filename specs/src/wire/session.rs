@@ -11,7 +11,7 @@ use super::parts::StoreAddress;
 use super::store::StoreCaller;
 use crate::codec::Blob;
 use crate::fault::Fault;
-use crate::id::{Epoch, JobId, LeaseId, NodeId, SessionId, SiteId, UserId};
+use crate::id::{AccountId, Epoch, JobId, LeaseId, NodeId, SessionId, SiteId, UserId};
 
 crate::enumeration! {
     /// The purpose of a session.
@@ -36,6 +36,8 @@ crate::message! {
     /// The stores through which a user reaches a job.
     pub struct SessionStores {
         1 => stores: Vec<StoreAddress>,
+        /// The value for [`Session::tenant`].
+        1700 => tenant: Option<AccountId>,
     }
 
     /// A user's access to one task of one attempt. Each site authorizes and audits it.
@@ -48,6 +50,9 @@ crate::message! {
         4 => job: JobId,
         5 => epoch: Epoch,
         6 => task: u32,
+        /// The job's top-level account, by which stores limit the streams of a `Serve` session.
+        /// The home verifies it.
+        1700 => tenant: Option<AccountId>,
     }
 
     /// The first frame of a stream.

@@ -258,6 +258,12 @@ impl Job {
         }
     }
 
+    /// The endpoint that the job serves.
+    #[must_use]
+    pub fn exposed(&self) -> Option<specs::job::expose::EndpointId> {
+        self.spec.expose()?.endpoint(self.account(), &self.submitter)
+    }
+
     pub(crate) fn queue_key(&self) -> QueueKey {
         QueueKey {
             rank: specs::job::PRIORITY_MAX.saturating_sub(self.spec.priority()),

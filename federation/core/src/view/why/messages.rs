@@ -189,6 +189,7 @@ fn remedy(feature: JobFeature) -> &'static str {
         | JobFeature::PodObjects
         | JobFeature::BatchScript
         | JobFeature::Interactive
+        | JobFeature::Expose
         | JobFeature::CheckpointLogs
         | JobFeature::OwnRestore
         | JobFeature::DataSets
