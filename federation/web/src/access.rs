@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use axum::http::{HeaderMap, header};
+use axum::http::{Extensions, HeaderMap, header};
 use fabric_files::block::digest;
 use fabric_quic::env::Env;
 use fabric_quic::pki::pin_of;
@@ -15,18 +15,26 @@ use specs::unit::{Instant, Millis};
 use specs::wire::client::Empty;
 use specs::wire::method::rpc;
 use subtle::ConstantTimeEq;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use crate::error::{ApiError, ApiResult};
+use crate::limits::{RequestGuard, ServerLimits, Share, Tenant};
 
 /// How long the certificate with which a caller reaches stores is used for further requests.
 const LOGIN_SPAN: Millis = Millis(60_000);
-/// Most open requests and streams of one token, so that one caller cannot take all connections.
+/// How often the site is asked again for the tenant of a token.
+const TENANT_SPAN: Millis = Millis(60_000);
+/// How long a token's tenant, and a tenant's connection, are kept without a request.
+const UNUSED_SPAN: Millis = Millis(120_000);
+/// Most job files of one tenant that are analysed at a time. Each has a thread.
+const ANALYSES_MAX: usize = 2;
+/// Most open requests and streams of one token, so that it cannot take its tenant's whole share.
 const CALLER_REQUESTS_MAX: usize = 256;
 const SHARED_HINT: &str = "send `Authorization: Bearer TOKEN`; create a token on the page under Tokens, or with `federation token create`";
 
 pub(crate) struct SiteAccess {
-    /// Each request gets a clone, and shares its connection.
+    pub(crate) limits: ServerLimits,
+    /// Each request gets a clone.
     client: Mutex<Client>,
     /// Absent on a shared server.
     personal_token: Option<String>,
@@ -34,35 +42,63 @@ pub(crate) struct SiteAccess {
     logins: Mutex<BTreeMap<[u8; 32], Arc<StoreLogin>>>,
     /// By the same digest. The clients of a request hold its entry.
     open_requests: Mutex<BTreeMap<[u8; 32], Vec<Weak<GatewayCaller>>>>,
+    /// By the same digest.
+    known_tokens: Mutex<BTreeMap<[u8; 32], KnownToken>>,
+    tenants: Mutex<BTreeMap<Tenant, TenantState>>,
 }
 
-specs::collections!(SiteAccess: logins.lock(), open_requests.lock());
+specs::collections!(SiteAccess: limits, logins.lock(), open_requests.lock(), known_tokens.lock(),
+    tenants.lock());
+
+/// A token that the site has accepted. The entry gives no rights.
+#[derive(Clone)]
+struct KnownToken {
+    tenant: Tenant,
+    since: Instant,
+}
+
+#[derive(Clone)]
+struct TenantState {
+    /// Holds the tenant's connection to a controller, which carries few concurrent requests.
+    client: Client,
+    analyses: Arc<Semaphore>,
+    used_at: Instant,
+}
 
 /// Stores check the certificate of a connection, so a caller of a shared server needs its own.
 struct StoreLogin {
     since: Instant,
     client: OnceCell<Client>,
+    _share: Share,
 }
 
 /// An authenticated request's way into the site.
 pub(crate) struct Session {
     pub(crate) client: Client,
+    pub(crate) tenant: Tenant,
     caller: Option<Arc<GatewayCaller>>,
 }
 
 impl SiteAccess {
     pub(crate) fn shared(client: Client) -> Self {
         Self {
+            limits: ServerLimits::new(true),
             client: Mutex::new(client),
             personal_token: None,
             logins: Mutex::default(),
             open_requests: Mutex::default(),
+            known_tokens: Mutex::default(),
+            tenants: Mutex::default(),
         }
     }
 
     pub(crate) fn personal(client: Client) -> Self {
         let token = hex::encode(client.env().random_bytes::<32>());
-        Self { personal_token: Some(token), ..Self::shared(client) }
+        Self {
+            personal_token: Some(token),
+            limits: ServerLimits::new(false),
+            ..Self::shared(client)
+        }
     }
 
     pub(crate) fn env(&self) -> Env {
@@ -86,18 +122,96 @@ impl SiteAccess {
             SHARED_HINT
         };
         let text = token.ok_or_else(|| invalid("the request has no token", hint))?;
-        let client = self.own_client();
         if let Some(expected) = &self.personal_token {
             if !bool::from(expected.as_bytes().ct_eq(text.as_bytes())) {
                 return Err(invalid("the token is not that of this server", hint));
             }
-            return Ok(Session { client, caller: None });
+            return Ok(Session {
+                client: self.own_client(),
+                tenant: Tenant::Unknown,
+                caller: None,
+            });
         }
         let token = Token::parse_as(TokenKind::Reusable, text);
         let token = token.map_err(|error| invalid(&error.to_string(), hint))?;
         let caller = Arc::new(GatewayCaller { token, address });
         self.count_request(&caller)?;
-        Ok(Session { client: client.on_behalf_of(caller.clone()), caller: Some(caller) })
+        let tenant = self.known_token(&caller).map_or(Tenant::Unknown, |known| known.tenant);
+        let mut client = self.own_client().on_behalf_of(caller.clone());
+        self.use_connection_of(&tenant, &mut client);
+        Ok(Session { client, tenant, caller: Some(caller) })
+    }
+
+    /// Counts the session's request for its tenant.
+    pub(crate) async fn admit(
+        &self,
+        session: &mut Session,
+        request: &Extensions,
+    ) -> ApiResult<RequestGuard> {
+        if let Some(caller) = session.caller.clone() {
+            let tenant = Box::pin(self.find_tenant(session, &caller)).await?;
+            if tenant != session.tenant {
+                self.use_connection_of(&tenant, &mut session.client);
+                session.tenant = tenant;
+            }
+        }
+        self.limits.admit(&session.tenant, request)
+    }
+
+    async fn find_tenant(
+        &self,
+        session: &mut Session,
+        caller: &GatewayCaller,
+    ) -> ApiResult<Tenant> {
+        let env = self.env();
+        let mut turn = None;
+        if session.tenant == Tenant::Unknown {
+            let waited = env.timeout(session.client.budget(), self.limits.check_turn()).await;
+            turn = Some(waited.map_err(|_| {
+                ApiError::new(FaultCode::Busy, "too many tokens wait for the site to check them")
+                    .with_hint("repeat the request later")
+            })?);
+            self.use_connection_of(&session.tenant, &mut session.client);
+        }
+        let now = env.clock.now();
+        if let Some(known) = self.known_token(caller).filter(|it| now.since(it.since) < TENANT_SPAN)
+        {
+            return Ok(known.tenant);
+        }
+        let user = session.client.call(rpc::UserWhoami, &Empty {}).await;
+        self.end(session);
+        let tenant = Tenant::of_user(&user?);
+        let known = KnownToken { tenant: tenant.clone(), since: now };
+        self.known_tokens.lock().insert(digest(&caller.token.secret.0).0, known);
+        drop(turn);
+        Ok(tenant)
+    }
+
+    fn known_token(&self, caller: &GatewayCaller) -> Option<KnownToken> {
+        self.known_tokens.lock().get(&digest(&caller.token.secret.0).0).cloned()
+    }
+
+    fn tenant_state(&self, tenant: &Tenant) -> TenantState {
+        let now = self.env().clock.now();
+        let mut tenants = self.tenants.lock();
+        let state = tenants.entry(tenant.clone()).or_insert_with(|| {
+            let mut client = self.own_client();
+            client.disconnect();
+            TenantState { client, analyses: Arc::new(Semaphore::new(ANALYSES_MAX)), used_at: now }
+        });
+        state.used_at = now;
+        state.clone()
+    }
+
+    fn use_connection_of(&self, tenant: &Tenant, client: &mut Client) {
+        client.disconnect();
+        client.adopt_connection(&self.tenant_state(tenant).client);
+    }
+
+    /// Waits until the tenant may analyse another job file.
+    pub(crate) async fn analysis_turn(&self, tenant: &Tenant) -> OwnedSemaphorePermit {
+        let analyses = self.tenant_state(tenant).analyses;
+        analyses.acquire_owned().await.expect("the semaphore is never closed")
     }
 
     fn count_request(&self, caller: &Arc<GatewayCaller>) -> ApiResult<()> {
@@ -117,8 +231,10 @@ impl SiteAccess {
         if self.personal_token.is_some() || !error.is_unauthorized() {
             return error;
         }
+        let _turn = self.limits.check_turn().await;
         let mut client = self.own_client();
         let Err(own) = client.call(rpc::UserWhoami, &Empty {}).await else {
+            self.client.lock().adopt_connection(&client);
             return error.with_token_hint(SHARED_HINT);
         };
         tracing::warn!(
@@ -132,7 +248,11 @@ impl SiteAccess {
 
     /// Keeps the session's connection for later requests.
     pub(crate) fn end(&self, session: &Session) {
-        self.client.lock().adopt_connection(&session.client);
+        if session.caller.is_none() {
+            self.client.lock().adopt_connection(&session.client);
+        } else if let Some(state) = self.tenants.lock().get_mut(&session.tenant) {
+            state.client.adopt_connection(&session.client);
+        }
     }
 
     /// A client of the session that also reaches stores. It has a connection of its own, because it
@@ -141,9 +261,7 @@ impl SiteAccess {
         let mut client = session.own_client();
         let Some(caller) = &session.caller else { return Ok(client) };
         let env = self.env();
-        let new = StoreLogin { since: env.clock.now(), client: OnceCell::new() };
-        let key = digest(&caller.token.secret.0).0;
-        let known = self.logins.lock().entry(key).or_insert_with(|| Arc::new(new)).clone();
+        let known = self.store_login(caller, &session.tenant, env.clock.now())?;
         // The addresses in a token are the caller's input, and are never dialed.
         let servers = client.servers();
         // The token may pin a key that the site has replaced.
@@ -157,6 +275,23 @@ impl SiteAccess {
         Ok(client)
     }
 
+    fn store_login(
+        &self,
+        caller: &GatewayCaller,
+        tenant: &Tenant,
+        since: Instant,
+    ) -> ApiResult<Arc<StoreLogin>> {
+        let key = digest(&caller.token.secret.0).0;
+        let mut logins = self.logins.lock();
+        if let Some(known) = logins.get(&key) {
+            return Ok(known.clone());
+        }
+        let share = self.limits.store_logins.take(tenant, 1)?;
+        let login = Arc::new(StoreLogin { since, client: OnceCell::new(), _share: share });
+        logins.insert(key, login.clone());
+        Ok(login)
+    }
+
     /// Lets an idle server learn that the site has prepared or replaced its key.
     pub(crate) async fn stay_connected(&self) {
         let mut client = self.own_client();
@@ -168,13 +303,15 @@ impl SiteAccess {
     pub(crate) fn forget_past_callers(&self) {
         let now = self.env().clock.now();
         self.logins.lock().retain(|_, login| now.since(login.since) < LOGIN_SPAN);
+        self.known_tokens.lock().retain(|_, known| now.since(known.since) < UNUSED_SPAN);
+        self.tenants.lock().retain(|_, state| now.since(state.used_at) < UNUSED_SPAN);
         self.open_requests.lock().retain(|_, open| open.iter().any(|it| it.strong_count() > 0));
     }
 }
 
 impl Session {
     /// A client for long polls. A connection carries few concurrent requests, so they must not use
-    /// the one that all callers share.
+    /// the one that the callers of a tenant share.
     pub(crate) fn own_client(&self) -> Client {
         let mut client = self.client.clone();
         client.disconnect();

@@ -11,6 +11,7 @@
 //! * A token is neither logged nor written to a file.
 //! * A path in a request or an archive never names a file of this machine.
 //! * No whole file is held in memory, and a request leaves no temporary file.
+//! * A tenant holds at most as much of a resource as it leaves free.
 //! * A request from another origin changes nothing.
 //! * Only templates produce HTML. They escape every value that is not a template itself.
 
@@ -20,6 +21,7 @@ mod apps;
 mod archive;
 mod browser;
 mod error;
+mod limits;
 mod listener;
 mod openapi;
 mod pages;

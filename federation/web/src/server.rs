@@ -183,8 +183,9 @@ impl WebServer {
             }
         };
         let router = routes::router(&self.state, &self.sign_in);
+        let limits = &self.state.access.limits;
         tokio::select! {
-            () = listener::accept(&env, &self.listener, self.tls.as_ref(), router) => {}
+            () = listener::accept(&env, &self.listener, self.tls.as_ref(), limits, router) => {}
             () = cleanup => {}
         }
     }

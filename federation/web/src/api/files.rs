@@ -20,6 +20,7 @@ use tar::{EntryType, Header};
 
 use super::jobs::refuse_array;
 use crate::error::{ApiError, ApiResult};
+use crate::limits::RequestGuard;
 use crate::request::ApiRequest;
 use crate::response::{self, BodyStream, BodyWriter};
 
@@ -29,6 +30,7 @@ pub(crate) async fn list(request: &mut ApiRequest) -> ApiResult<Response> {
     let text: String = request.parameters.required("job")?;
     let lists_uploads = request.parameters.flag("uploads")?;
     jobs::show::read(&mut request.session.client, &text, EnvValues::Hidden, Extent::First).await?;
+    let _share = request.server.access.limits.downloads.take(&request.session.tenant, 1)?;
     let mut client = request.server.access.client_for_files(&request.session).await?;
     let listing =
         Box::pin(jobs::files::list::read(&mut client, &text, lists_uploads, None)).await?;
@@ -50,6 +52,7 @@ pub(crate) async fn download(request: &mut ApiRequest) -> ApiResult<Response> {
             .await?;
     let files = shown.spec.files.as_deref().cloned().unwrap_or_default();
     let job = refuse_array(shown.views.jobs, &text)?;
+    let share = request.server.access.limits.downloads.take(&request.session.tenant, 1)?;
     let copier = Copier::new(wanted, &text, &files)?;
     let mut client = request.server.access.client_for_files(&request.session).await?;
     copier.request_snapshots(&mut client, &job.id.to_string(), std::slice::from_ref(&job)).await?;
@@ -72,7 +75,7 @@ pub(crate) async fn download(request: &mut ApiRequest) -> ApiResult<Response> {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
     headers.extend(size.map(|size| (header::CONTENT_LENGTH, HeaderValue::from(size))));
-    Ok(response)
+    Ok(RequestGuard::from(share).hold_until_sent(response))
 }
 
 /// Sends a file as it is, and the content of a folder as a tar archive.

@@ -33,6 +33,7 @@ use specs::wire::client::Empty;
 use specs::wire::method::rpc;
 
 use crate::error::{ApiError, ApiResult};
+use crate::limits::RequestGuard;
 use crate::request::{Parameters, ServerState};
 use crate::widgets::layout::{Layout, error_page, redirect};
 use crate::widgets::text::link;
@@ -108,8 +109,8 @@ async fn handle(
     let (mut parts, _) = request.into_parts();
     let clock = server.access.env().clock.clone();
     let begun = clock.now();
-    let mut request = match authenticate(&server, caches, &mut parts).await {
-        Ok(request) => request,
+    let (mut request, guard) = match authenticate(&server, caches, &mut parts).await {
+        Ok(admitted) => admitted,
         Err(error) => return refusal(&server, &parts, route, error).await,
     };
     let answer = (route.handler)(&mut request).await;
@@ -119,29 +120,31 @@ async fn handle(
     layout.section = Some(route.section);
     layout.refresh =
         Some(clock.now().since(begun).times(REFRESH_FACTOR).clamp(REFRESH_MIN, REFRESH_MAX));
-    match answer {
+    let response = match answer {
         Ok(PageAnswer::Screen { title, body }) => layout.respond(&title, &body),
         Ok(PageAnswer::Data(response)) => response,
         Err(error) if error.status() == StatusCode::NOT_IMPLEMENTED => {
             error_page(layout, &error.with_hint("the page needs controllers of this release"))
         }
         Err(error) => error_page(layout, &error),
-    }
+    };
+    guard.hold_until_sent(response)
 }
 
 async fn authenticate(
     server: &Arc<ServerState>,
     caches: Arc<Caches>,
     parts: &mut Parts,
-) -> ApiResult<PageRequest> {
+) -> ApiResult<(PageRequest, RequestGuard)> {
     server.browser.check_host(&parts.headers)?;
     let mut session = server.session(parts)?;
     session.client = session.client.within(SITE_SPAN);
+    let guard = server.access.admit(&mut session, &parts.extensions).await?;
     let user = session.client.call(rpc::UserWhoami, &Empty {}).await?;
     let mut parameters = Parameters::from_query(parts.uri.query().unwrap_or_default());
     parameters.add_path(parts).await?;
     let now = session.client.env().clock.wall();
-    Ok(PageRequest { server: server.clone(), caches, session, user, parameters, now })
+    Ok((PageRequest { server: server.clone(), caches, session, user, parameters, now }, guard))
 }
 
 /// Sends a browser without a session to the sign-in. A page that is open stays, with its input.

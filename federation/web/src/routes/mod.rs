@@ -106,6 +106,7 @@ async fn answer(
         )
         .with_hint("for nginx, set `proxy_http_version 1.1`"));
     }
+    let guard = request.server.access.admit(&mut request.session, &parts.extensions).await?;
     let mut parameters = Parameters::from_query(parts.uri.query().unwrap_or_default());
     if route.body == RouteBody::Parameters {
         parameters.add_body(env, &mut request.body).await?;
@@ -113,7 +114,7 @@ async fn answer(
     parameters.check_names(&Vec::from_iter(route.query.iter().map(|it| it.name)))?;
     parameters.add_path(parts).await?;
     request.parameters = parameters;
-    (route.handler)(request).await
+    Ok(guard.hold_until_sent((route.handler)(request).await?))
 }
 
 /// Reads the rest of a body for a while. A caller that is still sending would otherwise get a reset

@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::error::ApiResult;
+use crate::limits::Tenant;
 use crate::request::{Parameters, ServerState};
 use crate::widgets::layout::{self, Layout};
 use device::PendingLogins;
@@ -117,6 +118,8 @@ async fn handle(state: Arc<SignInState>, handler: Handler, request: Request) -> 
             let env = request.server().access.env();
             request.parameters = Parameters::from_form(&env, &mut body.into_data_stream()).await?;
         }
+        let caller = Tenant::Address(request.server().caller_address(&request.parts));
+        let _share = request.server().access.limits.sign_ins.take(&caller, 1)?;
         handler(&request).await
     };
     outcome.await.unwrap_or_else(|error| {
