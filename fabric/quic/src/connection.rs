@@ -456,6 +456,7 @@ fn priority(method: Method) -> i32 {
         Method::OutputRead,
         Method::OutputList,
         Method::OutputFetch,
+        Method::HistoryKeep,
         Method::AuditFetch,
         Method::UsageFetch,
     ];

@@ -43,6 +43,7 @@ pub fn class_of(method: Method) -> &'static str {
         Method::OutputRead,
         Method::OutputList,
         Method::OutputFetch,
+        Method::HistoryKeep,
         Method::AuditFetch,
         Method::UsageFetch,
         Method::PeerBatches,

@@ -265,6 +265,7 @@ fn start_maintenance(shared: &Arc<Shared>, started: Config) -> Reload {
     env.spawn(output_copies::follow_deletions(shared.clone()));
     env.spawn(output::sweep_periodically(shared.clone()));
     env.spawn(history::sample_periodically(shared.clone()));
+    env.spawn(history::sample_jobs_periodically(shared.clone()));
     env.spawn(removal_check::watch(shared.clone()));
     progress_watchdog::start(shared, abort);
     let running = Arc::downgrade(shared);

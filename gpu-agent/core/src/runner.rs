@@ -509,6 +509,7 @@ impl Runner {
             is_delivery: false,
             network_check: None,
             readings: self.meter.readings(now),
+            gpu_loads: self.meter.loads(now),
             gpu_faults: self.gpu_faults.reports(),
             activity: self.activity.clone(),
         }

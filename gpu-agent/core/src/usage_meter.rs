@@ -7,12 +7,14 @@ use alloc::vec::Vec;
 use specs::id::{GpuIndex, LeaseId};
 use specs::job::GPU_MILLI;
 use specs::unit::{Instant, Millis};
-use specs::usage::{Consumption, Efficiency, MeterReading, scale};
+use specs::usage::{Consumption, Efficiency, GpuLoad, MeterReading, scale};
 
 /// A GPU whose mean utilization is lower counts as idle.
 const IDLE_PERCENT: u64 = 5;
 /// A power or a utilization says nothing about times further from its sample.
 const SAMPLE_REACH: Millis = Millis(30_000);
+/// A sample may cover this much time before its arrival, in which a GPU had another user.
+const SAMPLE_DELAY: Millis = Millis(2_000);
 
 /// What the driver has reported for one GPU.
 #[derive(Debug, Clone, Copy, Default)]
@@ -46,6 +48,9 @@ struct LastSample {
     millijoules: Option<u64>,
     /// None without an energy counter.
     milliwatts: Option<u64>,
+    load: Option<GpuLoad>,
+    /// The attempt that had the GPU to itself. The driver's figures cover all users of a GPU.
+    only_user: Option<LeaseId>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -117,7 +122,37 @@ impl UsageMeter {
             }
             attempt.gpus.insert(gpu, sum);
         }
-        self.gpus.insert(gpu, LastSample { at: now, millijoules: sample.millijoules, milliwatts });
+        let last = LastSample {
+            at: now,
+            millijoules: sample.millijoules,
+            milliwatts,
+            load: sample.load(),
+            only_user: self.only_user(now, gpu),
+        };
+        self.gpus.insert(gpu, last);
+    }
+
+    fn only_user(&self, now: Instant, gpu: GpuIndex) -> Option<LeaseId> {
+        let mut users = self.attempts.iter().filter(|(_, attempt)| {
+            attempt.gpus.contains_key(&gpu)
+                && attempt.ended_at.is_none_or(|at| now.since(at) < SAMPLE_DELAY)
+        });
+        let (lease, attempt) = users.next()?;
+        let has_run = attempt.ended_at.is_none() && now.since(attempt.started_at?) >= SAMPLE_DELAY;
+        (has_run && users.next().is_none()).then_some(*lease)
+    }
+
+    /// The recent samples of the attempts that run.
+    pub(crate) fn loads(&self, now: Instant) -> BTreeMap<LeaseId, GpuLoad> {
+        let mut loads: BTreeMap<LeaseId, GpuLoad> = BTreeMap::new();
+        for sample in self.gpus.values().filter(|it| now.since(it.at) <= SAMPLE_REACH) {
+            let Some((lease, load)) = sample.only_user.zip(sample.load) else { continue };
+            if self.attempts.get(&lease).is_some_and(|attempt| attempt.ended_at.is_none()) {
+                let sum = loads.entry(lease).or_default();
+                *sum = sum.plus(load);
+            }
+        }
+        loads
     }
 
     pub(crate) fn remove(&mut self, lease: LeaseId) {
@@ -157,6 +192,16 @@ impl UsageMeter {
                 .chain(since_samples)
                 .fold(Consumption::default(), Consumption::plus),
             efficiency: Efficiency { idle_gpus: idle.reduce(u32::saturating_add), ..attempt.peaks },
+        })
+    }
+}
+
+impl GpuSample {
+    fn load(&self) -> Option<GpuLoad> {
+        Some(GpuLoad {
+            gpus: 1,
+            percent_sum: self.utilization_percent?.min(100).try_into().ok()?,
+            memory_mib: self.memory_mib?.try_into().ok()?,
         })
     }
 }
@@ -204,6 +249,32 @@ mod tests {
 
     fn joules(meter: &UsageMeter, seconds: u64) -> u64 {
         meter.readings(Instant(seconds * 1_000))[0].consumption.millijoules / 1_000
+    }
+
+    fn loads_after_sample(meter: &mut UsageMeter, seconds: u64) -> BTreeMap<LeaseId, GpuLoad> {
+        let sample = GpuSample {
+            utilization_percent: Some(70),
+            memory_mib: Some(9),
+            ..GpuSample::default()
+        };
+        meter.handle_sample(Instant(seconds * 1_000), GpuIndex(0), sample);
+        meter.loads(Instant(seconds * 1_000))
+    }
+
+    #[test]
+    fn a_load_never_includes_another_user_of_the_gpu() {
+        let mut meter = meter(500, 0);
+        let own = BTreeMap::from([(LEASE, GpuLoad { gpus: 1, percent_sum: 70, memory_mib: 9 })]);
+        assert!(loads_after_sample(&mut meter, 6).is_empty());
+        assert_eq!(loads_after_sample(&mut meter, 10), own);
+        meter.add(Instant(11_000), LeaseId(2), MeteredGpus { indexes: &[GpuIndex(0)], milli: 500 });
+        meter.handle_start(LeaseId(2), Instant(11_000));
+        assert_eq!(meter.loads(Instant(19_000)), own);
+        assert!(loads_after_sample(&mut meter, 20).is_empty());
+        meter.handle_end(Instant(29_000), LeaseId(2), None);
+        assert!(loads_after_sample(&mut meter, 30).is_empty());
+        assert_eq!(loads_after_sample(&mut meter, 40), own);
+        assert!(meter.loads(Instant(80_000)).is_empty());
     }
 
     #[test]

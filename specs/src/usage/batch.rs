@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::close::ClosingReport;
-use super::reading::{Consumption, Efficiency};
+use super::reading::{Consumption, Efficiency, GpuLoad};
 use super::record::{TaggedRecord, UsageRecord};
 use crate::codec::Blob;
 use crate::id::{Epoch, JobId};
@@ -46,6 +46,8 @@ crate::message! {
         2 => epoch: Epoch,
         3 => consumption: Consumption,
         4 => efficiency: Efficiency,
+        /// None without a recent sample, and from earlier releases.
+        1850 => load: Option<GpuLoad>,
     }
 
     /// Records of one month.

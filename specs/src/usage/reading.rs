@@ -45,6 +45,17 @@ crate::message! {
         5 => consumption: Consumption,
         6 => efficiency: Efficiency,
     }
+
+    /// The newest samples of an attempt's GPUs. No log or record contains it.
+    #[derive(Copy, Default)]
+    pub struct GpuLoad {
+        /// The GPUs that have a sample.
+        1 => gpus: u32,
+        /// The sum of their utilizations.
+        2 => percent_sum: u32,
+        /// The used memory of the fullest.
+        3 => memory_mib: u32,
+    }
 }
 
 /// `value * numerator / denominator`, saturating; zero if the denominator is zero.
@@ -82,6 +93,18 @@ impl Consumption {
     #[must_use]
     pub fn over(self, gpu_micros: u64) -> Self {
         Self { gpu_micros, ..self.scaled(gpu_micros, self.gpu_micros) }
+    }
+}
+
+impl GpuLoad {
+    /// Adds other samples.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            gpus: self.gpus.saturating_add(other.gpus),
+            percent_sum: self.percent_sum.saturating_add(other.percent_sum),
+            memory_mib: self.memory_mib.max(other.memory_mib),
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use crate::isolation::NodeIsolation;
 use crate::isolation::network::{LeaseNetwork, NetworkOrders};
 use crate::job::{ATTRIBUTES_MAX, JobSpec, check_attribute};
 use crate::unit::{Millis, Timestamp};
-use crate::usage::MeterReading;
+use crate::usage::{GpuLoad, MeterReading};
 use crate::version::ClusterVersion;
 use crate::wire::failure::{AttemptActivity, GpuFault};
 use crate::wire::image::{ContainerSupport, ImageOrder, ImageStatus, RegistryCredential};
@@ -236,6 +236,8 @@ crate::message! {
         1160 => network_check: Option<NetworkCheckReport>,
         /// Its `obeyed` under replaced keys of the site; zero once it has obeyed the current key.
         1440 => former_obeyed: Revision,
+        /// Empty from an agent of an earlier release.
+        1850 => gpu_loads: BTreeMap<LeaseId, GpuLoad>,
     }
 
     /// How long an attempt may go on.
@@ -472,6 +474,7 @@ impl NodeReport {
             is_delivery: false,
             network_check: None,
             readings: Vec::new(),
+            gpu_loads: BTreeMap::new(),
             gpu_faults: Vec::new(),
             activity: Vec::new(),
         }

@@ -300,6 +300,8 @@ methods! {
         Client Read Reads Leader 4_096 10_000 SIGN_ON;
     191 HistoryShow "history.show" (HistoryQuery -> HistoryView)
         Client Read Reads Leader 0x1_0000 10_000 SIGN_ON;
+    1850 JobHistory "job.history" (JobSelector -> HistoryView)
+        Client Read Reads Leader 4_096 10_000 ENDPOINTS;
     192 JobExec "job.exec" (JobTask -> SessionStores)
         Client ManageJobs Reads Leader 4_096 10_000 SESSIONS;
     193 JobPortForward "job.port-forward" (JobTask -> SessionStores)
@@ -530,6 +532,7 @@ methods! {
     1374 MemberKeyFetch "member.key-fetch" (untyped)
         Raft Internal Reads Direct 4_096 2_000 KEY_ROTATION;
     417 UsageFetch "usage.fetch" (untyped) Raft Internal Reads Direct 4_096 10_000 USAGE;
+    1851 HistoryKeep "history.keep" (untyped) Raft Internal Changes Direct 0x10_0000 3_000 ENDPOINTS;
     420 OutputList "output.list" (TailListQuery -> TailNames)
         Raft Internal Reads Direct 4_096 10_000 COPIES;
     421 OutputFetch "output.fetch" (TailFetch -> TailPage)

@@ -23,8 +23,14 @@ const CONSUMPTION: Consumption = Consumption {
 };
 const EFFICIENCY: Efficiency =
     Efficiency { idle_gpus: Some(1), gpu_memory_peak_mib: Some(2), memory_peak_mib: Some(3) };
-const GUEST: GuestUsage =
-    GuestUsage { job: JobId(7), epoch: Epoch(2), consumption: CONSUMPTION, efficiency: EFFICIENCY };
+const GUEST: GuestUsage = GuestUsage {
+    job: JobId(7),
+    epoch: Epoch(2),
+    consumption: CONSUMPTION,
+    efficiency: EFFICIENCY,
+    load: Some(LOAD),
+};
+pub(crate) const LOAD: GpuLoad = GpuLoad { gpus: 2, percent_sum: 150, memory_mib: 3 };
 const CREDIT: CreditAmount = CreditAmount { nano_euros: 1, gpu_micros: 2, is_reversal: true };
 const CURSOR: UsageCursor = UsageCursor { next: 1, last: 2 };
 pub(crate) const READING: MeterReading = MeterReading {
@@ -135,6 +141,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&EFFICIENCY),
         sample(&GUEST),
         sample(&READING),
+        sample(&LOAD),
         sample(&BILLING),
         sample(&CHANGE),
         sample(&BUDGET),
@@ -197,6 +204,7 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
         charged: Some(record().totals()),
         credited_nano_euros: 5,
         reversed_nano_euros: 4,
+        resource_name: Some("train".into()),
     };
     vec![
         sample(&CURSOR),

@@ -499,6 +499,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             gpu_faults: vec![super::failures::gpu_fault()],
             activity: vec![super::failures::ACTIVITY],
             readings: vec![super::usage::READING],
+            gpu_loads: [(super::usage::READING.lease, super::usage::LOAD)].into(),
         }),
         sample(&validity()),
         sample(&launch()),

@@ -116,10 +116,11 @@ controller.add | controller add --dir {n} --listen {address}
 ";
 /// No subcommand has one of these as its purpose, or it would disconnect the other rows' users.
 /// The controller's tests call them.
-const WITHOUT_COMMAND: [&str; 18] = [
+const WITHOUT_COMMAND: [&str; 19] = [
     "event.list",
     "gateway.call",
     "history.show",
+    "job.history",
     "job.overview",
     "node.show",
     "notify.budgets",

@@ -1,4 +1,4 @@
-//! The file `history`: a frame with the whole history, then a frame for each later sample. It is
+//! The file of a history: a frame with all of it, then a frame for each later sample. It is
 //! rewritten when the samples outgrow the first frame.
 //!
 //! ```text
@@ -15,9 +15,6 @@ use std::path::{Path, PathBuf};
 use fabric_quic::atomic_file::{self, Flush};
 use specs::codec::Message;
 
-use super::samples::{History, Sample};
-
-const FILE: &str = "history";
 /// The file is not rewritten for fewer appended bytes.
 const APPENDED_BYTES_MIN: usize = 1 << 20;
 
@@ -34,8 +31,11 @@ pub(super) enum FileWrite {
 }
 
 impl HistoryFile {
-    pub(super) fn open(dir: &Path) -> (Self, History) {
-        let path = dir.join(FILE);
+    /// `record` adds a sample to the history.
+    pub(super) fn open<H: Message + Default, S: Message>(
+        path: PathBuf,
+        record: fn(&mut H, &S),
+    ) -> (Self, H) {
         let bytes = fs::read(&path).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(
@@ -47,7 +47,7 @@ impl HistoryFile {
             Vec::new()
         });
         let mut rest = bytes.as_slice();
-        let first = next_frame::<History>(&mut rest);
+        let first = next_frame::<H>(&mut rest);
         if first.is_none() && !bytes.is_empty() {
             tracing::warn!(
                 path = %path.display(),
@@ -57,14 +57,19 @@ impl HistoryFile {
             rest = &[];
         }
         let mut history = first.unwrap_or_default();
-        while let Some(sample) = next_frame::<Sample>(&mut rest) {
-            history.record(&sample);
+        while let Some(sample) = next_frame::<S>(&mut rest) {
+            record(&mut history, &sample);
         }
         (Self { path, space: 0, has_warned: false }, history)
     }
 
     /// The write that stores `history`, whose newest sample is `sample`.
-    pub(super) fn prepare(&self, history: &History, sample: &Sample, rewrites: bool) -> FileWrite {
+    pub(super) fn prepare(
+        &self,
+        history: &impl Message,
+        sample: &impl Message,
+        rewrites: bool,
+    ) -> FileWrite {
         let appended = frame(sample);
         if rewrites || appended.len() > self.space {
             return FileWrite::Replace(frame(history));
@@ -133,10 +138,13 @@ mod tests {
     use specs::unit::Timestamp;
 
     use super::*;
+    use crate::history::samples::{History, Sample};
+
+    const FILE: &str = "history";
 
     /// Opens the file, and records a sample for each number.
     fn record(dir: &Path, numbers: impl IntoIterator<Item = u32>) -> History {
-        let (mut file, mut history) = HistoryFile::open(dir);
+        let (mut file, mut history) = HistoryFile::open(dir.join(FILE), History::record);
         for number in numbers {
             let at = Timestamp(1_800_000_000_000 + u64::from(number) * 10_000);
             let sample = Sample { at, values: [("jobs/queued".to_owned(), number)].into() };

@@ -1,7 +1,10 @@
 //! The history of the site's use. Each controller samples its own state, and the leader answers
 //! from its own samples. Nothing here is agreed, and nothing here decides anything.
+//!
+//! Only the leader hears how busy the GPUs of jobs are, so it sends those samples to the others.
 
 mod file;
+mod jobs;
 pub(crate) mod recorder;
 mod samples;
 mod tier;
@@ -11,12 +14,18 @@ use std::sync::Arc;
 use fabric_daemon::beside;
 use federation_core::history_sample;
 use federation_raft::REACHABLE_SPAN;
-use specs::fault::Fault;
+use specs::codec::Message;
+use specs::fault::{Fault, FaultCode};
+use specs::id::JobId;
 use specs::unit::Millis;
+use specs::version::ClusterVersion;
 use specs::wire::client::{HistoryQuery, HistoryView};
+use specs::wire::method::Method;
 
-use crate::request::ClientRequest;
+use crate::reachability::controller_calls::{call_controller, other_controllers};
+use crate::request::{ClientRequest, decode};
 use crate::shared::Shared;
+use jobs::JobSamples;
 use samples::{SAMPLE_INTERVAL, Sample};
 
 /// A controller with more entries to apply has an outdated state.
@@ -50,6 +59,47 @@ pub(crate) async fn sample_periodically(shared: Arc<Shared>) {
         let elapsed = shared.env.clock.wall().0 % SAMPLE_INTERVAL.0;
         shared.env.sleep(Millis(SAMPLE_INTERVAL.0 - elapsed)).await;
     }
+}
+
+/// Samples the jobs in each interval in which this controller leads.
+pub(crate) async fn sample_jobs_periodically(shared: Arc<Shared>) {
+    loop {
+        // A timer that fires in the middle of an interval may be early or late.
+        let elapsed = (shared.env.clock.wall().0 + SAMPLE_INTERVAL.0 / 2) % SAMPLE_INTERVAL.0;
+        shared.env.sleep(Millis(SAMPLE_INTERVAL.0 - elapsed)).await;
+        let Some(samples) = shared.run_long(|| sample_jobs(&shared)) else { continue };
+        let body = samples.encode();
+        let others = other_controllers(&shared);
+        let method = Method::HistoryKeep;
+        let calls = others
+            .iter()
+            .map(|it| call_controller(&shared, it, method, body.clone(), method.deadline()));
+        // A controller that misses the samples has a gap.
+        let _ = tokio::join!(keep_job_samples(&shared, &body), futures::future::join_all(calls));
+    }
+}
+
+fn sample_jobs(shared: &Shared) -> Option<JobSamples> {
+    let state = shared.group.state();
+    if state.version < ClusterVersion::ENDPOINTS {
+        return None;
+    }
+    let loads = shared.with_leader(|leader, now| leader.job_loads(now, &state)).ok()?;
+    (!loads.is_empty()).then(|| JobSamples::new(shared.env.clock.wall(), loads))
+}
+
+pub(crate) async fn keep_job_samples(shared: &Arc<Shared>, body: &[u8]) -> Result<(), Fault> {
+    let samples: JobSamples = decode(body)?;
+    let owner = shared.clone();
+    let kept = beside::run("history", move || owner.history.record_jobs(&samples)).await;
+    kept.map_err(|error| Fault::new(FaultCode::Busy, error.to_string()))
+}
+
+/// The caller has checked that its user may see the jobs.
+pub(crate) async fn of_jobs(shared: &Arc<Shared>, ids: Vec<JobId>) -> Result<HistoryView, Fault> {
+    let owner = shared.clone();
+    let view = beside::run("history", move || owner.history.view_of_jobs(&ids)).await;
+    view.map_err(|error| Fault::new(FaultCode::Busy, error.to_string()))
 }
 
 fn is_current(shared: &Shared) -> bool {

@@ -1,26 +1,35 @@
-//! The history in memory, together with its file.
+//! The histories in memory, together with their files.
 
 use std::path::Path;
 
 use federation_core::{Principal, State};
 use parking_lot::Mutex;
-use specs::id::AccountId;
+use specs::id::{AccountId, JobId};
 use specs::unit::Timestamp;
 use specs::wire::client::{HistoryQuery, HistoryView, series};
 
 use super::file::HistoryFile;
+use super::jobs::{JobHistories, JobSamples};
 use super::samples::{History, Sample};
 
 pub(crate) struct Recorder {
     history: Mutex<History>,
     file: Mutex<HistoryFile>,
+    jobs: Mutex<JobHistories>,
+    jobs_file: Mutex<HistoryFile>,
 }
 
 impl Recorder {
-    /// Reads what is intact of the file in a data directory.
+    /// Reads what is intact of the files in a data directory.
     pub(crate) fn open(dir: &Path) -> Self {
-        let (file, history) = HistoryFile::open(dir);
-        Self { history: Mutex::new(history), file: Mutex::new(file) }
+        let (file, history) = HistoryFile::open(dir.join("history"), History::record);
+        let (jobs_file, jobs) = HistoryFile::open(dir.join("job-history"), JobHistories::record);
+        Self {
+            history: Mutex::new(history),
+            file: Mutex::new(file),
+            jobs: Mutex::new(jobs),
+            jobs_file: Mutex::new(jobs_file),
+        }
     }
 
     /// Blocks on the disk.
@@ -29,9 +38,23 @@ impl Recorder {
         let mut history = self.history.lock();
         let has_forgotten = history.forget_purged(state);
         history.record(sample);
-        let write = file.prepare(&history, sample, has_forgotten);
+        let write = file.prepare(&*history, sample, has_forgotten);
         drop(history);
         file.write(&write);
+    }
+
+    /// Blocks on the disk. While an earlier write hangs, the samples are dropped.
+    pub(super) fn record_jobs(&self, samples: &JobSamples) {
+        let Some(mut file) = self.jobs_file.try_lock() else { return };
+        let mut jobs = self.jobs.lock();
+        jobs.record(samples);
+        let write = file.prepare(&*jobs, samples, false);
+        drop(jobs);
+        file.write(&write);
+    }
+
+    pub(super) fn view_of_jobs(&self, ids: &[JobId]) -> HistoryView {
+        self.jobs.lock().view(ids)
     }
 
     pub(super) fn samples_after(&self, at: Timestamp) -> usize {

@@ -102,6 +102,7 @@ pub(super) async fn dispatch(
         SiteOverview(body) => overview::site(shared, request, body).await,
         NodeShow(body) => overview::node(shared, request, body).await,
         HistoryShow(body) => history::show(shared, request, body).await,
+        JobHistory(body) => Box::pin(overview::job_history(shared, request, body)).await,
         JobCount(body) => listing::count(shared, request, body).await,
         JobStatus(body) => job_status::answer(shared, request, body).await,
         JobShow(body) => job::show_any(shared, request, body).await,
@@ -218,7 +219,7 @@ pub(super) async fn dispatch(
         | Method::BlockGet | Method::FolderBegin | Method::FolderOffer | Method::BlockPut
         | Method::FolderCheck | Method::FolderCompare | Method::NodeJobCall | Method::PeerJobCall
         | Method::FolderCommit | Method::FolderHold | Method::Forward | Method::SessionOpen
-        | Method::SessionEnter | Method::NodeDialStore | Method::UsageFetch => {
+        | Method::SessionEnter | Method::NodeDialStore | Method::UsageFetch | Method::HistoryKeep => {
             Err(not_for_us(request.method))
         }
     })
@@ -266,6 +267,9 @@ pub(super) async fn answer_member(shared: &Arc<Shared>, request: Request) -> Res
         Method::Reach => controller_calls::answer_reach(shared).await,
         Method::AuditFetch => answer_fetch(&shared.group.journals().audit, &request.body).await,
         Method::UsageFetch => answer_fetch(&shared.group.journals().usage, &request.body).await,
+        Method::HistoryKeep => {
+            history::keep_job_samples(shared, &request.body).await.map(|()| Bytes::new())
+        }
         Method::MemberKeyStore => key_rotation::answer_store(shared, &request),
         Method::MemberKeyFetch => key_rotation::answer_fetch(shared, &request),
         Method::MemberCheck => members::answer_query(shared, &request.body),

@@ -1,16 +1,20 @@
 //! The summaries that the web page polls.
 
+use std::sync::Arc;
+
 use federation_core::{
     Job, Node, Principal, Redaction, State, gpu_views_of, map_cells, node_jobs, select_jobs,
     site_overview,
 };
 use specs::fault::Fault;
+use specs::version::ClusterVersion;
 use specs::wire::client::{
-    AttemptView, GpuView, JobOverview, JobOverviewQuery, JobSummary, JobView, NodeDetails,
-    NodeQuery, SiteOverview, SiteOverviewQuery,
+    AttemptView, GpuView, HistoryView, JobOverview, JobOverviewQuery, JobSelector, JobSummary,
+    JobView, NodeDetails, NodeQuery, SiteOverview, SiteOverviewQuery,
 };
 
-use super::{listing, site};
+use super::{listing, lookup, site};
+use crate::history;
 use crate::request::{ClientRequest, Encoded};
 use crate::shared::Shared;
 
@@ -33,6 +37,18 @@ pub(crate) async fn jobs(
         has_more: selection.has_more,
         longest_wait: selection.longest_wait.map(|job| short_view(shared, principal, &state, job)),
     })
+}
+
+pub(crate) async fn job_history(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+    selector: JobSelector,
+) -> Result<HistoryView, Fault> {
+    let state = shared.confirm().await?;
+    state.version.require(ClusterVersion::ENDPOINTS, "the history of a job")?;
+    let found = lookup::find(shared, request, &state, &selector.text).await?;
+    let ids = found.iter().map(|it| it.job.id).collect();
+    history::of_jobs(shared, ids).await
 }
 
 /// A view without the lists that grow with a gang.

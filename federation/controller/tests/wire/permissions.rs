@@ -17,7 +17,7 @@ const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.c
     controller.list controller.status upgrade.status quota.list reservation.list registry.list \
     secret.list data.list endpoint.list api-token.create api-token.list api-token.revoke \
     store.list files.list event.list job.overview site.overview node.show history.show \
-    sso.sign-out usage.report script.list script.site price.list credit.list";
+    sso.sign-out usage.report script.list script.site price.list credit.list job.history";
 const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.status usage.statement \
     authority.status";
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \

@@ -23,7 +23,7 @@ use specs::id::{HeartbeatSeq, Revision, SiteId};
 use specs::job::OnPartition;
 use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis, Timestamp};
-use specs::usage::{BilledAttempt, GuestUsage};
+use specs::usage::{BilledAttempt, GpuLoad, GuestUsage};
 use specs::wire::agent::{LeaseValidity, ValidityKind};
 use specs::wire::failure::AttemptCondition;
 use specs::wire::peer::{
@@ -190,6 +190,10 @@ impl Peers {
     /// What the host has last reported for a running loan.
     pub(crate) fn guest_usage(&self, attempt: &BilledAttempt) -> Option<&GuestUsage> {
         self.tracked.get(&attempt.host)?.usage.running(attempt)
+    }
+
+    pub(crate) fn guest_load(&self, at: Timestamp, attempt: &BilledAttempt) -> Option<GpuLoad> {
+        self.tracked.get(&attempt.host)?.usage.load(at, attempt)
     }
 
     /// When the host last reported the guest as running to this leader.

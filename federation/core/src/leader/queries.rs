@@ -10,7 +10,7 @@ use specs::id::{AccountId, GpuIndex, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::signals::{ClassForecast, SiteCosts};
 use specs::unit::{Instant, Millis, Timestamp};
-use specs::usage::{BilledAttempt, Budget, TaggedRecord, UsageTags};
+use specs::usage::{BilledAttempt, Budget, GpuLoad, TaggedRecord, UsageTags};
 use specs::wire::agent::Checkpoint;
 use specs::wire::failure::AttemptCondition;
 use specs::wire::image::{ContainerSupport, PullProgress};
@@ -174,6 +174,16 @@ impl Leader {
         let mut records = Vec::new();
         self.provisional_usage(now, state).visit(selects, |record| records.push(record));
         records
+    }
+
+    /// The recent loads of this site's jobs: one for each of their nodes here, and one for each loan.
+    #[must_use]
+    pub fn job_loads(&self, now: Instant, state: &State) -> Vec<(JobId, GpuLoad)> {
+        let at = self.clock(now).at;
+        let loans = state.unbilled.values().filter(|loan| loan.ended_at.is_none());
+        let at_peers =
+            loans.filter_map(|it| Some((it.attempt.job, self.peers.guest_load(at, &it.attempt)?)));
+        self.nodes.readings().own_loads(now).chain(at_peers).collect()
     }
 
     /// For a restored peer: the attempts with it that lack their last signed record.

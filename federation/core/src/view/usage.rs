@@ -101,7 +101,9 @@ impl UsageSelection {
     fn row_of(&self, tagged: &TaggedRecord) -> UsageRow {
         let TaggedRecord { record, status, .. } = tagged;
         let is_lent = !self.state.is_own(&record.attempt.home);
+        let named = tagged.tags.as_ref().filter(|_| self.query.view == UsageView::ByJob);
         let row = UsageRow {
+            resource_name: named.map(|tags| tags.name.clone()),
             name: self.group_of(tagged).unwrap_or_default(),
             is_lent,
             ..UsageRow::default()

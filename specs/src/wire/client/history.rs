@@ -21,6 +21,10 @@ pub mod series {
     pub const BORROWED_FROM: &str = "borrowed/";
     /// GPUs that the jobs of a top-level account hold at all sites.
     pub const ACCOUNT: &str = "account/";
+    /// A job's mean utilization of its GPUs, in percent.
+    pub const UTILIZATION: &str = "gpu_utilization";
+    /// A job's peak of used memory on one GPU.
+    pub const MEMORY_MIB: &str = "gpu_memory_mib";
 }
 
 crate::message! {

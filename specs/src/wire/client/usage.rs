@@ -50,6 +50,8 @@ crate::message! {
         /// Credits and their reversals. Neither sum includes them.
         1561 => credited_nano_euros: u64,
         1562 => reversed_nano_euros: u64,
+        /// In a report by job: the name of the job or the reservation, or a credit's reason.
+        1850 => resource_name: Option<String>,
     }
 
     #[derive(Default)]

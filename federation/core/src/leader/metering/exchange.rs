@@ -9,12 +9,12 @@ use specs::id::{Epoch, JobId, Revision, SiteId};
 use specs::signals::PRICES_MAX;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::usage::{
-    BatchReceipt, BilledAttempt, ClosingReport, Consumption, GuestUsage, HostUsage,
+    BatchReceipt, BilledAttempt, ClosingReport, Consumption, GpuLoad, GuestUsage, HostUsage,
 };
 use specs::version::ClusterVersion;
 use specs::wire::peer::{GuestPhase, PeerOrders, PeerReport};
 
-use super::readings::LatestReadings;
+use super::readings::{LOAD_REACH, LatestReadings};
 use crate::command::{AnswerBatch, Command, RecordTariff, SettleBatch};
 use crate::leader::clock::LeaderClock;
 use crate::rules::metering::{batches, closes, gaps, tariffs};
@@ -31,6 +31,8 @@ pub(crate) struct UsageExchange {
     running_due: Instant,
     /// As a home: the host's last figures for running guests.
     running: BTreeMap<JobId, GuestUsage>,
+    /// As a home: when they arrived.
+    running_at: Timestamp,
     /// As a home: the revision at the host's first report to this leader.
     first_revision: Option<Revision>,
     /// As a home: when the host last reported each unbilled guest as running.
@@ -67,6 +69,7 @@ impl UsageExchange {
                     epoch: lease.epoch,
                     consumption: days.fold(Consumption::default(), Consumption::plus),
                     efficiency: meter.efficiency(),
+                    load: readings.load(clock.now, state, lease.id),
                 });
             }
         }
@@ -95,6 +98,7 @@ impl UsageExchange {
         let Some(usage) = &report.usage else { return commands };
         if !usage.running.is_empty() || report.guests.is_empty() {
             self.running = usage.running.iter().map(|it| (it.job, *it)).collect();
+            self.running_at = at;
             self.seen_running.retain(|&(job, epoch), _| {
                 state.unbilled.contains(&LoanKey { host: report.host.clone(), job, epoch })
             });
@@ -133,6 +137,10 @@ impl UsageExchange {
 
     pub(crate) fn seen_running(&self, attempt: &BilledAttempt) -> Option<Timestamp> {
         self.seen_running.get(&(attempt.job, attempt.epoch)).copied()
+    }
+
+    pub(crate) fn load(&self, at: Timestamp, attempt: &BilledAttempt) -> Option<GpuLoad> {
+        self.running(attempt)?.load.filter(|_| at.since(self.running_at) <= LOAD_REACH)
     }
 
     pub(crate) fn running(&self, attempt: &BilledAttempt) -> Option<&GuestUsage> {

@@ -3,9 +3,9 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use specs::id::{LeaseId, NodeId};
+use specs::id::{JobId, LeaseId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
-use specs::usage::{MeterReading, TimeSpan};
+use specs::usage::{GpuLoad, MeterReading, TimeSpan};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, NodeReport};
 
 use crate::command::{Command, RecordParts};
@@ -17,6 +17,8 @@ use crate::state::metering::{Meter, MeteredPart};
 const COMMIT_INTERVAL: Millis = Millis(60_000);
 /// A site with more meters than this commits proportionally less often.
 const METERS_PER_INTERVAL: usize = 10_000;
+/// A load counts for this long after its report.
+pub(super) const LOAD_REACH: Millis = Millis(25_000);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LatestReadings(BTreeMap<NodeId, NodeReadings>);
@@ -27,6 +29,21 @@ specs::collections!(LatestReadings: 0);
 struct NodeReadings {
     heard_at: Instant,
     readings: Vec<MeterReading>,
+    loads: Vec<LeaseLoad>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LeaseLoad {
+    lease: LeaseId,
+    /// None for a guest.
+    own_job: Option<JobId>,
+    load: GpuLoad,
+}
+
+impl NodeReadings {
+    fn recent_loads(&self, now: Instant) -> &[LeaseLoad] {
+        if now.since(self.heard_at) <= LOAD_REACH { &self.loads } else { &[] }
+    }
 }
 
 impl LatestReadings {
@@ -42,6 +59,7 @@ impl LatestReadings {
         let is_restart =
             state.nodes.get(&report.node).is_some_and(|it| it.incarnation < report.incarnation);
         let mut readings = Vec::new();
+        let mut loads = Vec::new();
         let mut due = Vec::new();
         let mut is_due = is_restart;
         for lease in state.leases_of(&report.node) {
@@ -63,13 +81,18 @@ impl LatestReadings {
                 is_due |= needs_commit(state, part, &latest);
             }
             readings.push(latest);
+            if let Some(&load) = report.gpu_loads.get(&lease.id) {
+                let own_job = state.is_own(&meter.attempt.home).then_some(lease.job);
+                loads.push(LeaseLoad { lease: lease.id, own_job, load });
+            }
         }
         // All readings of the node share one command.
         if is_due {
             due.extend(&readings);
         }
         if !readings.is_empty() {
-            self.0.insert(report.node.clone(), NodeReadings { heard_at: clock.now, readings });
+            self.0
+                .insert(report.node.clone(), NodeReadings { heard_at: clock.now, readings, loads });
         }
         due.extend(restored_readings(state, report, clock.at));
         due
@@ -97,6 +120,19 @@ impl LatestReadings {
 
     pub(crate) fn forget(&mut self, node: &NodeId) {
         self.0.remove(node);
+    }
+
+    /// The load of each of this site's jobs on each of its nodes.
+    pub(crate) fn own_loads(&self, now: Instant) -> impl Iterator<Item = (JobId, GpuLoad)> {
+        let loads = self.0.values().flat_map(move |node| node.recent_loads(now));
+        loads.filter_map(|it| Some((it.own_job?, it.load)))
+    }
+
+    /// The load of a lease on all its nodes.
+    pub(crate) fn load(&self, now: Instant, state: &State, id: LeaseId) -> Option<GpuLoad> {
+        let nodes = running_nodes(state, id).filter_map(|(_, node)| self.0.get(node));
+        let loads = nodes.flat_map(|node| node.recent_loads(now)).filter(|it| it.lease == id);
+        loads.map(|it| it.load).reduce(GpuLoad::plus)
     }
 
     /// The meter with the last reading of each node.
