@@ -24,6 +24,7 @@ pub mod login;
 mod observer;
 pub mod pages;
 pub mod statement;
+pub mod usage;
 
 pub use connection::lane::SubmitLane;
 pub use connection::{BUDGET, Client, GatewayCaller, Stale, Target};

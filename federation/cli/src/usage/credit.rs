@@ -2,14 +2,15 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use federation_client::Client;
+use federation_client::usage::period::parse_month;
+use federation_client::usage::{self, UsageRows};
 use specs::id::{AccountId, RequestId};
 use specs::usage::{AccountCredit, CreditAmount, CreditKey, MICROS_PER_HOUR, TimeSpan};
 use specs::version::ClusterVersion;
 use specs::wire::client::{CreditRequest, Empty, UsageQuery, UsageRow, UsageView};
 use specs::wire::method::rpc;
 
-use super::period::parse_month;
-use super::query::{self, UsageRows};
+use super::query;
 use crate::app::App;
 use crate::error::Outcome;
 use crate::options::FormatArgs;
@@ -126,7 +127,7 @@ async fn enter(
 async fn waive(app: &App, client: &mut Client, args: WaiveArgs) -> Outcome<()> {
     let WaiveArgs { month, account, format } = args;
     let earlier = client.call(rpc::CreditList, &Empty {}).await?.credits;
-    let query = UsageQuery { account, ..query::unfiltered(month.period, UsageView::ByAccount) };
+    let query = UsageQuery { account, ..usage::unfiltered(month.period, UsageView::ByAccount) };
     let UsageRows { rows, missing, .. } = query::rows(app, query).await?;
     let mut entered = Vec::new();
     for row in &rows {
@@ -138,7 +139,7 @@ async fn waive(app: &App, client: &mut Client, args: WaiveArgs) -> Outcome<()> {
         note(&format!("no lost time of {} is left to waive", month.name));
     }
     app.output(format).list(&entered, None)?;
-    query::check_complete(missing)
+    Ok(missing.check()?)
 }
 
 /// The credit for the row's lost time that the earlier credits leave. Two concurrent commands choose

@@ -1,52 +1,33 @@
 //! `federation job usage`.
 
-use std::cmp::Reverse;
-
 use federation_client::display::span;
 use federation_client::documents::to_json;
-use federation_client::documents::usage::{GoodputDocument, RowMoney, UsageDocument, figure_text};
-use specs::unit::Millis;
-use specs::usage::{Efficiency, Goodput, GoodputLoss, TimeSpan};
-use specs::wire::client::{UsageQuery, UsageRow, UsageView};
+use federation_client::documents::usage::{
+    GoodputDocument, RowMoney, UsageDocument, figure_text, loss_text,
+};
+use federation_client::usage::{UsageRows, of_job};
+use specs::usage::Goodput;
 
-use super::query::{self, UsageRows};
+use super::query;
 use crate::app::App;
 use crate::error::Outcome;
 use crate::options::Format;
 use crate::output::{self, Output};
 
 pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
-    let query = UsageQuery {
-        job: Some(job.clone()),
-        ..query::unfiltered(TimeSpan::ALWAYS, UsageView::ByJob)
-    };
-    let UsageRows { rows, missing, goodput } = query::rows(app, query).await?;
-    let mut sum = UsageRow::default();
-    rows.iter().for_each(|row| sum.add(row));
+    let report = query::rows(app, of_job(&job)).await?;
+    let UsageRows { rows, missing, goodput } = &report;
+    let document = report.job_document(&job);
+    let sum = report.total();
     let money = RowMoney::from(&sum);
-    let efficiency =
-        rows.iter().map(|row| row.efficiency).fold(Efficiency::default(), Efficiency::plus);
-    let name = if let [only] = rows.as_slice() { only.name.clone() } else { job };
+    let efficiency = sum.efficiency;
     let usage = UsageDocument::from(&sum.totals);
-    let mut goodput = goodput.filter(|goodput| goodput.elapsed() > Millis::ZERO);
-    if let Some(goodput) = &mut goodput {
-        goodput.losses.sort_by_key(|loss| Reverse(loss.total()));
-    }
     let losses: Vec<String> = goodput.iter().flat_map(|it| &it.losses).map(loss_text).collect();
     match output.format() {
-        Format::Name => output.list(&rows, None)?,
-        Format::Json => {
-            let mut json = to_json(usage);
-            money.insert_into(&mut json);
-            json["name"] = name.into();
-            json["idle_gpus"] = efficiency.idle_gpus.into();
-            json["gpu_memory_peak_mib"] = efficiency.gpu_memory_peak_mib.into();
-            json["memory_peak_mib"] = efficiency.memory_peak_mib.into();
-            json["goodput"] = to_json(goodput.as_ref().map(GoodputDocument::from));
-            output.document("JobUsage", json)?;
-        }
+        Format::Name => output.list(rows, None)?,
+        Format::Json => output.document("JobUsage", to_json(document))?,
         Format::Table => output::pairs(&[
-            ("Job", name),
+            ("Job", document.sum.name),
             ("GPU-hours", figure_text(Some(usage.gpu_hours))),
             ("Of them used", figure_text(Some(usage.used_gpu_hours))),
             ("Energy", with_unit(Some(usage.energy_kwh), "kWh")),
@@ -63,7 +44,7 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
             ("Lost to faults", fault_text(&usage)),
         ])?,
     }
-    query::check_complete(missing)
+    Ok(missing.check()?)
 }
 
 /// Empty if no fault of a site has destroyed any work.
@@ -86,15 +67,6 @@ fn cost_text(money: &RowMoney) -> String {
 fn goodput_text(goodput: &Goodput) -> String {
     let percent = GoodputDocument::from(goodput).percent;
     format!("{percent:.1} % ({} of {})", span(goodput.kept), span(goodput.elapsed()))
-}
-
-fn loss_text(loss: &GoodputLoss) -> String {
-    let GoodputLoss { cause, attempts, unsaved, waiting } = loss;
-    let noun = if *attempts == 1 { "attempt" } else { "attempts" };
-    if cause == GoodputLoss::SHRUNK {
-        return format!("{cause}: {} for the missing nodes ({attempts} {noun})", span(*waiting));
-    }
-    format!("{cause}: {} unsaved, {} waiting ({attempts} {noun})", span(*unsaved), span(*waiting))
 }
 
 fn with_unit(value: Option<f64>, unit: &str) -> String {

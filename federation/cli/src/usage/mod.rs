@@ -1,10 +1,8 @@
 //! `federation usage …` and `federation job usage`.
 
 mod credit;
-mod csv_output;
 mod export;
 pub(crate) mod job;
-mod period;
 mod price;
 mod query;
 mod report;

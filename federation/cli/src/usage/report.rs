@@ -1,37 +1,21 @@
 //! `federation usage report`.
 
 use clap::{Args, ValueEnum};
-use federation_client::documents::Listed;
 use federation_client::documents::price::MarginRow;
 use federation_client::documents::usage::{PeerUsage, RowMoney, figure_text};
-use serde_json::Value;
+use federation_client::usage::period::{parse_day, parse_month};
+use federation_client::usage::report::{UsageGrouping, parse_grouping};
+use federation_client::usage::{self, UsageRows};
 use specs::id::AccountId;
 use specs::unit::Timestamp;
 use specs::usage::TimeSpan;
 use specs::wire::client::{UsageQuery, UsageRow, UsageView};
 
-use super::csv_output::{self, text_cell};
-use super::period::{parse_day, parse_month};
-use super::query::{self, UsageRows};
+use super::query;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
-use crate::output::{line, note};
-
-const COLUMNS: &[&str] = &[
-    "name",
-    "gpu_hours",
-    "energy_kwh",
-    "estimated_kwh",
-    "co2_kg",
-    "water_litres",
-    "cost_eur",
-    "gpu_utilization",
-];
-const PEER_COLUMNS: &[&str] = &["direction", "unsigned", "disputed"];
-/// These follow the others, whose positions scripts may rely on.
-const LATER_COLUMNS: &[&str] =
-    &["used_gpu_hours", "lost_gpu_hours", "lost_eur", "credit_eur", "revenue_eur", "margin_eur"];
+use crate::output::{self, line, note};
 
 #[derive(Debug, Args)]
 pub(crate) struct UsageReportArgs {
@@ -67,12 +51,6 @@ pub(crate) struct UsageReportArgs {
     no_headers: bool,
 }
 
-#[derive(Debug, Clone)]
-struct UsageGrouping {
-    view: UsageView,
-    label: String,
-}
-
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum UsageFormat {
     /// A table for reading; its layout may change
@@ -88,19 +66,30 @@ pub(super) async fn run(app: &App, args: UsageReportArgs) -> Outcome<()> {
         label: args.by.label.clone(),
         account: args.account.clone(),
         user: args.user.clone(),
-        ..query::unfiltered(period(&args, app.env().clock.wall())?, args.by.view)
+        ..usage::unfiltered(period(&args, app.env().clock.wall())?, args.by.view)
     };
     let UsageRows { rows, missing, .. } = query::rows(app, query).await?;
-    if args.by.view == UsageView::ByPeer {
-        let rows: Vec<_> = rows.iter().cloned().map(PeerUsage).collect();
-        print(app, &args, &rows, &[COLUMNS, PEER_COLUMNS, LATER_COLUMNS].concat())?;
-    } else {
-        print(app, &args, &rows, &[COLUMNS, LATER_COLUMNS].concat())?;
-    }
+    print(app, &args, &rows)?;
     if matches!(args.format, UsageFormat::Table) && !args.no_headers {
         print_margins(app, &rows)?;
     }
-    query::check_complete(missing)
+    Ok(missing.check()?)
+}
+
+fn print(app: &App, args: &UsageReportArgs, rows: &[UsageRow]) -> Outcome<()> {
+    let format = match args.format {
+        UsageFormat::Table => Format::Table,
+        UsageFormat::Json => Format::Json,
+        UsageFormat::Csv => {
+            let header = if args.no_headers { Vec::new() } else { args.by.csv_header() };
+            return output::bytes(&[header, args.by.csv_rows(rows)].concat());
+        }
+    };
+    let output = app.output(FormatArgs { format, no_headers: args.no_headers });
+    if args.by.view == UsageView::ByPeer {
+        return output.list(&Vec::from_iter(rows.iter().cloned().map(PeerUsage)), None);
+    }
+    output.list(rows, None)
 }
 
 /// Prints a second table for an operator, and a note on credits for a tenant.
@@ -129,37 +118,4 @@ fn period(args: &UsageReportArgs, now: Timestamp) -> Outcome<TimeSpan> {
         ));
     }
     Ok(TimeSpan { end, ..from })
-}
-
-fn print(app: &App, args: &UsageReportArgs, rows: &[impl Listed], columns: &[&str]) -> Outcome<()> {
-    let format = match args.format {
-        UsageFormat::Table => Format::Table,
-        UsageFormat::Json => Format::Json,
-        UsageFormat::Csv => {
-            csv_output::print((!args.no_headers).then_some(columns))?;
-            let rows = rows.iter().map(Listed::json);
-            return csv_output::print(
-                rows.map(|row| columns.iter().map(move |key| cell(&row[key]))),
-            );
-        }
-    };
-    app.output(FormatArgs { format, no_headers: args.no_headers }).list(rows, None)
-}
-
-fn cell(value: &Value) -> String {
-    let number = value.as_f64().map(|number| number.to_string());
-    number.or_else(|| value.as_str().map(text_cell)).unwrap_or_default()
-}
-
-fn parse_grouping(text: &str) -> Result<UsageGrouping, &'static str> {
-    let label = text.strip_prefix("label:").unwrap_or_default().to_owned();
-    let view = match text {
-        "account" => UsageView::ByAccount,
-        "user" => UsageView::ByUser,
-        "job" => UsageView::ByJob,
-        "peer" => UsageView::ByPeer,
-        _ if !label.is_empty() => UsageView::ByLabel,
-        _ => return Err("write `account`, `user`, `job`, `peer` or `label:NAME`"),
-    };
-    Ok(UsageGrouping { view, label })
 }

@@ -8,6 +8,8 @@ use fabric_quic::trust::site_key::SiteKey;
 use federation_client::documents::to_json;
 use federation_client::documents::usage::six_decimals;
 use federation_client::statement::{self, CloseStatus, StatementTotals, fingerprint};
+use federation_client::usage::MissingUsage;
+use federation_client::usage::period::parse_month;
 use serde_json::{Value, json};
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -16,7 +18,6 @@ use specs::usage::TimeSpan;
 use specs::wire::client::{StatementPage, StatementQuery};
 use specs::wire::method::rpc;
 
-use super::period::parse_month;
 use super::query;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
@@ -46,7 +47,7 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
     let mut batches = Vec::new();
     let mut closes = Vec::new();
     let mut open_reason = None;
-    let mut missing = query::MissingUsage::default();
+    let mut missing = MissingUsage::default();
     let signers = loop {
         let mut page = client.call(rpc::UsageStatement, &query).await?;
         batches.append(&mut page.batches);
@@ -73,7 +74,7 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
         }
     }
     output::bytes(written.text.as_bytes())?;
-    query::check_complete(missing)?;
+    missing.check()?;
     if written.gaps > 0 {
         return Err(Failure::internal("the statement is incomplete: an earlier batch is missing")
             .with_hint(format!("ask the owner of {} for its statement", query.peer)));

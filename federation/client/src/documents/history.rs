@@ -18,9 +18,10 @@ document! {
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 pub struct SeriesDocument {
     /// `gpus/own`, `gpus/lent`, `gpus/free`, `gpus/unfit`, `jobs/queued`, `lent/PEER`,
-    /// `borrowed/PEER` or `account/NAME`. A series that was always zero is absent.
+    /// `borrowed/PEER` or `account/NAME`. A series that was always zero is absent. A job has
+    /// `gpu_utilization` in percent, and `gpu_memory_mib`.
     pub name: String,
-    /// The mean of each interval; null if it has no sample.
+    /// The mean of each interval, or the peak of memory; null if it has no sample.
     pub values: Vec<Option<f64>>,
 }
 

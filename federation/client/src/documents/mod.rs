@@ -41,6 +41,7 @@ pub mod lending;
 pub mod link;
 pub mod network_check;
 pub mod node;
+pub mod overview;
 pub mod price;
 pub mod probe;
 pub mod pushed_set;

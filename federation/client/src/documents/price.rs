@@ -1,16 +1,42 @@
 //! Tenant prices, credits and margins.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use specs::unit::Timestamp;
 use specs::usage::{AccountCredit, MICROS_PER_HOUR, millionths_text};
 use specs::wire::client::{TenantPrice, UsageRow};
 
 use super::usage::{BILLION, RowMoney, figure_text, in_units};
-use super::{Item, Listed};
+use super::{Item, Listed, to_json};
 use crate::display::moment;
 
 /// A row of the operator's report.
 pub struct MarginRow<'a>(pub &'a UsageRow);
+
+document! {
+    /// What an account pays for a GPU-hour, with energy.
+    pub struct TenantPriceDocument(price: &TenantPrice) {
+        /// Null for any account.
+        account: Option<String> = price.scope.account.as_ref().map(ToString::to_string),
+        /// It applies only at peers.
+        spilled: bool = price.scope.is_spilled,
+        /// Null for any class of GPUs.
+        class: Option<String> = price.scope.class.as_ref().map(ToString::to_string),
+        price_eur: Option<f64> = price.price.map(|it| in_units(it.0, 1_000_000)),
+    }
+}
+
+document! {
+    /// Money or GPU-hours that an operator has given back.
+    pub struct CreditDocument(credit: &AccountCredit) {
+        account: String = credit.key.account.to_string(),
+        id: String = credit.key.id.to_string(),
+        eur: f64 = in_units(credit.amount.nano_euros, BILLION),
+        gpu_hours: f64 = in_units(credit.amount.gpu_micros, MICROS_PER_HOUR),
+        reason: String = credit.reason.clone(),
+        entered_ms: u64 = credit.entered_at.0,
+        reversed_ms: Option<u64> = credit.reversed_at.map(|at| at.0),
+    }
+}
 
 impl Listed for TenantPrice {
     const KIND: &'static str = "TenantPrice";
@@ -30,12 +56,7 @@ impl Listed for TenantPrice {
     }
 
     fn json(&self) -> Value {
-        json!({
-            "account": self.scope.account.as_ref().map(ToString::to_string),
-            "spilled": self.scope.is_spilled,
-            "class": self.scope.class.as_ref().map(ToString::to_string),
-            "price_eur": self.price.map(|it| in_units(it.0, 1_000_000)),
-        })
+        to_json(TenantPriceDocument::from(self))
     }
 }
 
@@ -61,15 +82,7 @@ impl Listed for AccountCredit {
     }
 
     fn json(&self) -> Value {
-        json!({
-            "account": self.key.account.as_str(),
-            "id": self.key.id.as_str(),
-            "eur": in_units(self.amount.nano_euros, BILLION),
-            "gpu_hours": in_units(self.amount.gpu_micros, MICROS_PER_HOUR),
-            "reason": self.reason,
-            "entered_ms": self.entered_at.0,
-            "reversed_ms": self.reversed_at.map(|at| at.0),
-        })
+        to_json(CreditDocument::from(self))
     }
 }
 

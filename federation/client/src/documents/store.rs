@@ -1,12 +1,34 @@
 //! Stores.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use specs::job::files::size_text;
 use specs::unit::Timestamp;
 use specs::wire::client::StoreView;
 
-use super::{CellStyle, Item, Listed};
+use super::{CellStyle, Item, Listed, to_json};
 use crate::display::heard;
+
+document! {
+    /// A store of job files.
+    pub struct StoreDocument(view: &StoreView) {
+        name: String = view.store.name.to_string(),
+        /// `up`, `draining`, `standby` or `down`.
+        state: &'static str = state_word(view),
+        address: String = view.store.address.clone(),
+        used_bytes: u64 = view.used_bytes,
+        max_bytes: u64 = view.max_bytes,
+        pending: u64 = view.pending,
+        shared_dir: String = view.store.shared_dir.clone(),
+        heard_ms: Option<u64> = view.heard.map(|span| span.0),
+        available_bytes: Option<u64> = view.space.map(|space| space.available_bytes),
+        guest_bytes: Option<u64> = view.space.map(|space| space.guest_bytes),
+        guest_max_bytes: Option<u64> = view.space.map(|space| space.guest_bytes_max),
+        single_copy_folders: u64 = view.single_copies.as_ref().map_or(0, |it| it.folders),
+        single_copy_bytes: u64 = view.single_copies.as_ref().map_or(0, |it| it.bytes),
+        copy_obstacle: String = view.single_copies.clone().unwrap_or_default().obstacle,
+        controller: Option<String> = view.owner.as_ref().map(|it| it.controller.to_string()),
+    }
+}
 
 fn state_word(view: &StoreView) -> &'static str {
     if !view.is_up {
@@ -56,23 +78,6 @@ impl Listed for StoreView {
     }
 
     fn json(&self) -> Value {
-        let single = self.single_copies.clone().unwrap_or_default();
-        json!({
-            "name": self.store.name.as_str(),
-            "state": state_word(self),
-            "address": self.store.address,
-            "used_bytes": self.used_bytes,
-            "max_bytes": self.max_bytes,
-            "pending": self.pending,
-            "shared_dir": self.store.shared_dir,
-            "heard_ms": self.heard.map(|span| span.0),
-            "available_bytes": self.space.map(|space| space.available_bytes),
-            "guest_bytes": self.space.map(|space| space.guest_bytes),
-            "guest_max_bytes": self.space.map(|space| space.guest_bytes_max),
-            "single_copy_folders": single.folders,
-            "single_copy_bytes": single.bytes,
-            "copy_obstacle": single.obstacle,
-            "controller": self.owner.as_ref().map(|owner| owner.controller.to_string()),
-        })
+        to_json(StoreDocument::from(self))
     }
 }

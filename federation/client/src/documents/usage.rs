@@ -6,6 +6,7 @@ use specs::usage::{Budget, Goodput, GoodputLoss, HighestCost, MICROS_PER_HOUR, U
 use specs::wire::client::UsageRow;
 
 use super::{Item, Listed, to_json};
+use crate::display::span;
 
 pub(super) const BILLION: u64 = 1_000_000_000;
 
@@ -39,11 +40,9 @@ impl From<&UsageRow> for RowMoney {
 }
 
 impl RowMoney {
-    pub fn insert_into(&self, json: &mut Value) {
-        json["cost_eur"] = self.cost_eur.into();
-        json["credit_eur"] = self.credit_eur.into();
-        json["revenue_eur"] = self.revenue_eur.into();
-        json["margin_eur"] = self.margin_eur.into();
+    /// What the accounts pay after credits, whoever reads the row.
+    pub fn due_eur(&self) -> Option<f64> {
+        self.revenue_eur.or(self.cost_eur)
     }
 
     /// True if a tenant price or a credit makes the revenue differ from the cost.
@@ -85,6 +84,38 @@ document! {
         /// In percent.
         gpu_utilization: Option<f64> = (totals.sampled_micros > 0)
             .then(|| six_decimals(100.0 * ratio(totals.busy_micros, totals.sampled_micros).min(1.0))),
+    }
+}
+
+document! {
+    /// The usage of one group. For a tenant, `cost_eur` is what it pays after credits. For a user
+    /// that sees all accounts, it is what the hosts charge.
+    pub struct UsageRowDocument(row: &UsageRow) {
+        name: String = row.name.clone(),
+        /// In a report by job: the name of the job or the reservation, or a credit's reason.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        resource_name: Option<String> = row.resource_name.clone(),
+        #[serde(flatten)]
+        usage: UsageDocument =
+            UsageDocument { cost_eur: RowMoney::from(row).cost_eur, ..(&row.totals).into() },
+        credit_eur: f64 = RowMoney::from(row).credit_eur,
+        /// What the tenants pay after credits; null for a tenant, like the margin.
+        revenue_eur: Option<f64> = RowMoney::from(row).revenue_eur,
+        margin_eur: Option<f64> = RowMoney::from(row).margin_eur,
+    }
+}
+
+document! {
+    /// The usage of all attempts of a job, or of all elements of an array.
+    pub struct JobUsageDocument(row: &UsageRow) {
+        #[serde(flatten)]
+        sum: UsageRowDocument = row.into(),
+        /// The GPUs with a mean utilization below 5 %.
+        idle_gpus: Option<u32> = row.efficiency.idle_gpus,
+        gpu_memory_peak_mib: Option<u64> = row.efficiency.gpu_memory_peak_mib,
+        memory_peak_mib: Option<u64> = row.efficiency.memory_peak_mib,
+        /// Null before the first start.
+        goodput: Option<GoodputDocument> = None,
     }
 }
 
@@ -145,6 +176,15 @@ document! {
     }
 }
 
+pub fn loss_text(loss: &GoodputLoss) -> String {
+    let GoodputLoss { cause, attempts, unsaved, waiting } = loss;
+    let noun = if *attempts == 1 { "attempt" } else { "attempts" };
+    if cause == GoodputLoss::SHRUNK {
+        return format!("{cause}: {} for the missing nodes ({attempts} {noun})", span(*waiting));
+    }
+    format!("{cause}: {} unsaved, {} waiting ({attempts} {noun})", span(*unsaved), span(*waiting))
+}
+
 /// A figure for a table: two decimals, or all six below one.
 pub fn figure_text(value: Option<f64>) -> String {
     match value {
@@ -193,10 +233,7 @@ impl Listed for UsageRow {
     }
 
     fn json(&self) -> Value {
-        let mut json = to_json(UsageDocument::from(&self.totals));
-        json["name"] = self.name().into();
-        RowMoney::from(self).insert_into(&mut json);
-        json
+        to_json(UsageRowDocument::from(self))
     }
 }
 

@@ -1,7 +1,4 @@
-//! Prints CSV whose text a spreadsheet leaves as it is.
-
-use crate::error::{Failure, Outcome};
-use crate::output;
+//! Writes CSV whose text a spreadsheet leaves as it is.
 
 /// In English and German.
 const MONTHS: &str = "january february march april may june july august september october november \
@@ -10,15 +7,14 @@ const BOOLEANS: [&str; 4] = ["true", "false", "wahr", "falsch"];
 /// The other letters in numbers, times and amounts.
 const NUMBER_WORDS: [&str; 8] = ["e", "t", "z", "a", "p", "am", "pm", "eur"];
 
-pub(super) fn print<Row: IntoIterator<Item: AsRef<[u8]>>>(
+pub(super) fn write<Row: IntoIterator<Item: AsRef<[u8]>>>(
     rows: impl IntoIterator<Item = Row>,
-) -> Outcome<()> {
+) -> Vec<u8> {
     let mut writer = csv::Writer::from_writer(Vec::new());
     for row in rows {
-        writer.write_record(row).map_err(|error| Failure::internal(error.to_string()))?;
+        writer.write_record(row).expect("all rows have the same columns");
     }
-    writer.flush()?;
-    output::bytes(writer.get_ref())
+    writer.into_inner().expect("writing to memory does not fail")
 }
 
 /// Adds an apostrophe to text that would become a formula, a number or a date. Text that begins

@@ -1,15 +1,23 @@
 //! Parses UTC months and days.
 
 use specs::unit::Timestamp;
-use specs::usage::TimeSpan;
+use specs::usage::{DAY, TimeSpan};
 
-pub(super) fn parse_month(text: &str) -> Result<TimeSpan, &'static str> {
+use crate::display::moment;
+
+pub fn parse_month(text: &str) -> Result<TimeSpan, &'static str> {
     start_of(&format!("{text}-01"))
         .map(TimeSpan::month_of)
         .ok_or("write a month as YYYY-MM, such as `2026-12`")
 }
 
-pub(super) fn parse_day(text: &str) -> Result<TimeSpan, &'static str> {
+/// `2026-12`.
+pub fn month_text(month: TimeSpan) -> String {
+    // The first millisecond of 1970 stands for an unset time.
+    format!("{:.7}", moment(month.start.after(DAY)))
+}
+
+pub fn parse_day(text: &str) -> Result<TimeSpan, &'static str> {
     start_of(text)
         .map(TimeSpan::day_of)
         .ok_or("write an existing date as YYYY-MM-DD, such as `2026-12-31`")
@@ -35,6 +43,7 @@ mod tests {
             let month = parse_month(&text).unwrap();
             assert_eq!([Some(month.start), start_of(&format!("{text}-01"))], [Some(end); 2]);
             assert_eq!(TimeSpan::month_of(Timestamp(month.end.0 - 1)), month);
+            assert_eq!(month_text(month), text);
             end = month.end;
         }
     }
