@@ -138,11 +138,13 @@ fn assigned_ports(state: &State, lease: &Lease) -> Option<AssignedPorts> {
         Some(network) => network.advertised.clone(),
         None => [node.address.parse().ok()?].into(),
     };
+    // An exposed port is reached only through a gateway.
+    let exposed = u32::from(lease.spec.expose.is_some());
     Some(AssignedPorts {
         lease: lease.id,
         addresses,
-        first: lease.first_port,
-        count: PORTS_PER_JOB,
+        first: lease.first_port + exposed,
+        count: PORTS_PER_JOB - exposed,
     })
 }
 

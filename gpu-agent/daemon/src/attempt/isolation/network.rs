@@ -21,7 +21,7 @@ pub(crate) mod forwarding;
 mod host;
 pub(crate) mod job_network;
 mod link;
-mod listeners;
+pub(crate) mod listeners;
 mod netlink;
 pub(crate) mod node;
 mod private;

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use specs::isolation::destination::{AddressRange, Destination, Hosts};
 use specs::isolation::network::{AssignedPorts, NetworkAccess, NodeNetwork};
 use specs::unit::{Instant, Millis};
+use specs::wire::agent::Launch;
 
 use super::addresses::private_ranges;
 use super::dns_relay::{DNS_PORT, name_servers};
@@ -31,12 +32,30 @@ pub(super) struct FilterTarget {
 }
 
 #[derive(Default)]
+pub(super) struct JobPorts {
+    pub(super) assigned: Option<RangeInclusive<u16>>,
+    /// The assigned ports except an exposed one, which only gateways may reach.
+    pub(super) published: Option<RangeInclusive<u16>>,
+}
+
+#[derive(Default)]
 pub(super) struct NameCache(BTreeMap<String, ResolvedName>);
 
 #[derive(Default)]
 struct ResolvedName {
     addresses: Vec<IpAddr>,
     at: Option<Instant>,
+}
+
+impl JobPorts {
+    pub(super) fn of(launch: &Launch) -> Self {
+        let exposed = u32::from(launch.spec.expose.is_some());
+        let first = launch.master_port.saturating_add(exposed);
+        Self {
+            assigned: port_range(launch.master_port, launch.ports),
+            published: port_range(first, launch.ports.saturating_sub(exposed)),
+        }
+    }
 }
 
 impl FilterTarget {
@@ -124,7 +143,7 @@ impl NameCache {
 }
 
 /// None if there are no ports.
-pub(super) fn port_range(first: u32, count: u32) -> Option<RangeInclusive<u16>> {
+fn port_range(first: u32, count: u32) -> Option<RangeInclusive<u16>> {
     let last = first.checked_add(count.checked_sub(1)?)?;
     Some(u16::try_from(first).ok()?..=u16::try_from(last).ok()?)
 }

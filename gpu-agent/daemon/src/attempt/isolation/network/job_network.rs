@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use specs::isolation::network::{NetworkAccess, NodeNetwork};
 use specs::unit::Instant;
 
-use super::access::{AccessList, NAME_LIFETIME, NameCache, port_range};
+use super::access::{AccessList, JobPorts, NAME_LIFETIME, NameCache};
 use super::addresses::routable;
 use super::forwarding::Forwarding;
 use super::host::{self, HostFilter};
@@ -47,7 +47,7 @@ struct SharedNetwork {
 
 struct FilterState {
     filter: Filter,
-    own_ports: Option<RangeInclusive<u16>>,
+    ports: JobPorts,
     names: NameCache,
     applied: Option<AppliedAccess>,
 }
@@ -142,8 +142,12 @@ impl JobNetwork {
             Filter::Private(network) => Some(network.link.namespace.clone()),
             Filter::Host(_) => None,
         };
-        let state =
-            FilterState { filter, own_ports: None, names: NameCache::default(), applied: None };
+        let state = FilterState {
+            filter,
+            ports: JobPorts::default(),
+            names: NameCache::default(),
+            applied: None,
+        };
         let shared = Arc::new(SharedNetwork {
             env: env.clone(),
             node: plan.node.clone(),
@@ -158,7 +162,7 @@ impl JobNetwork {
     fn assign(self, assignment: &Assignment) -> io::Result<Self> {
         self.set_access(assignment.orders.network.clone().unwrap_or_default());
         let mut state = self.shared.state.lock();
-        state.own_ports = port_range(assignment.launch.master_port, assignment.launch.ports);
+        state.ports = JobPorts::of(&assignment.launch);
         state.applied = None;
         self.shared.apply_orders(&mut state)?;
         drop(state);
@@ -177,7 +181,7 @@ impl SharedNetwork {
         let list = state.names.resolve(now, &orders, &self.node);
         if applied.is_none_or(|it| it.list != list) {
             match &mut state.filter {
-                Filter::Private(network) => network.set_access(&list, state.own_ports.as_ref())?,
+                Filter::Private(network) => network.set_access(&list, &state.ports)?,
                 Filter::Host(table) => host::set_access(table, &list)?,
             }
         }
@@ -194,7 +198,7 @@ fn follow(shared: &Weak<SharedNetwork>) {
         let state = &mut *shared.state.lock();
         let _ = shared.apply_orders(state);
         if let Filter::Private(network) = &mut state.filter
-            && let Some(ports) = &state.own_ports
+            && let Some(ports) = &state.ports.published
         {
             let _ = network.follow_listeners(shared.env.clock.now(), ports);
         }

@@ -1,6 +1,6 @@
 //! Finds the sockets that wait for connections or datagrams in a job's namespace.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -22,6 +22,8 @@ const TCP_LISTEN: u32 = 1 << 10;
 const TCP_UNACKNOWLEDGED_END: u32 = (1 << 4) | (1 << 9) | (1 << 11);
 /// The size of `struct inet_diag_sockid`.
 const SOCKET_ID_BYTES: usize = 48;
+/// The position of `idiag_inode` in `struct inet_diag_msg`.
+const INODE_OFFSET: usize = 68;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JobListener {
@@ -73,10 +75,7 @@ impl SocketTables {
     }
 
     fn list(&self, family: u8, protocol: u8, states: u32) -> io::Result<Vec<JobListener>> {
-        let states = states.to_ne_bytes();
-        let request =
-            Payload::with_header(&[&[family, protocol, 0, 0], &states, &[0; SOCKET_ID_BYTES]]);
-        let answers = self.diagnostics.request(&request.into_message(SOCK_DIAG_BY_FAMILY, DUMP))?;
+        let answers = self.diagnostics.request(&dump_request(family, protocol, states))?;
         let addresses = answers.iter().filter_map(|answer| local_address(answer));
         Ok(addresses.map(|address| JobListener { protocol, address }).collect())
     }
@@ -112,6 +111,25 @@ impl JobListener {
         set_socket_reuseaddr(&socket, false)?;
         Ok(socket)
     }
+}
+
+/// The TCP listeners of the calling thread's namespace by inode. Unlike with `/proc/net/tcp`, the
+/// kernel visits no connection for it.
+pub(crate) fn tcp_listeners() -> io::Result<BTreeMap<u64, SocketAddr>> {
+    let diagnostics = NetlinkSocket::open(Some(SOCK_DIAG))?;
+    let mut answers = diagnostics.request(&dump_request(IPV4, TCP, TCP_LISTEN))?;
+    answers.extend(diagnostics.request(&dump_request(IPV6, TCP, TCP_LISTEN))?);
+    Ok(answers.iter().filter_map(|answer| inode(answer).zip(local_address(answer))).collect())
+}
+
+fn dump_request(family: u8, protocol: u8, states: u32) -> Vec<u8> {
+    let states = states.to_ne_bytes();
+    Payload::with_header(&[&[family, protocol, 0, 0], &states, &[0; SOCKET_ID_BYTES]])
+        .into_message(SOCK_DIAG_BY_FAMILY, DUMP)
+}
+
+fn inode(answer: &[u8]) -> Option<u64> {
+    Some(u32::from_ne_bytes(*answer.get(INODE_OFFSET..)?.first_chunk()?).into())
 }
 
 /// Reads the beginning of a `struct inet_diag_msg`.

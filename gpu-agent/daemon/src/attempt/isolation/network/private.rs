@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 
 use specs::unit::{Instant, Millis};
 
-use super::access::{AccessList, FilterTarget};
+use super::access::{AccessList, FilterTarget, JobPorts};
 use super::addresses::ipv4_loopback;
 use super::dns_relay::{DNS_PORT, DnsRelay};
 use super::forwarding::{Forwarding, can_forward_ipv6};
@@ -79,14 +79,11 @@ impl PrivateNetwork {
         })
     }
 
-    pub(super) fn set_access(
-        &mut self,
-        access: &AccessList,
-        own_ports: Option<&RangeInclusive<u16>>,
-    ) -> io::Result<()> {
-        let own_ports = own_ports.map(|ports| rule().ports(ports).accept());
+    pub(super) fn set_access(&mut self, access: &AccessList, own: &JobPorts) -> io::Result<()> {
+        let incoming = own.published.iter().map(|ports| rule().ports(ports).accept());
         self.node_ports = access.allowed.iter().filter_map(|target| target.ports.clone()).collect();
-        let mut local = Vec::from_iter(own_ports.clone());
+        let mut local =
+            Vec::from_iter(own.assigned.iter().map(|ports| rule().ports(ports).accept()));
         local.push(rule().jump("shadowing"));
         local.push(rule().destination(IpAddr::from(Ipv6Addr::LOCALHOST).into()).accept());
         local.extend(
@@ -100,7 +97,7 @@ impl PrivateNetwork {
         self.job_table.replace(&[
             Chain::new("local", local),
             Chain::new("outgoing", allowed.chain(closed)),
-            Chain::new("incoming", own_ports.into_iter().chain(rejection())),
+            Chain::new("incoming", incoming.chain(rejection())),
         ])
     }
 
@@ -115,7 +112,7 @@ impl PrivateNetwork {
         !self.is_unused() && self.sockets.has_unsent_data()
     }
 
-    /// Adapts the rules to the job's listeners. `ports` are its assigned ones.
+    /// Adapts the rules to the job's listeners. `ports` are those that others may reach.
     pub(super) fn follow_listeners(
         &mut self,
         now: Instant,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use specs::unit::Instant;
 
-use super::access::{AccessList, FilterTarget};
+use super::access::{AccessList, FilterTarget, JobPorts};
 use super::addresses::{describe, private_ranges, routable};
 use super::dns_relay::{exchange, name_servers};
 use super::forwarding::can_forward_ipv6;
@@ -122,7 +122,7 @@ impl NetworkProbe {
         let allowed = vec![FilterTarget::port(address.ip(), address.port())];
         let closed =
             private_ranges().map(|addresses| FilterTarget { addresses, ports: None }).into();
-        self.network.set_access(&AccessList { allowed, closed }, None)
+        self.network.set_access(&AccessList { allowed, closed }, &JobPorts::default())
     }
 
     fn reaches(&self, address: SocketAddr) -> io::Result<bool> {
