@@ -23,6 +23,7 @@ extern crate alloc;
 
 pub mod allocations;
 pub mod burn_in;
+mod drain;
 mod gpu_faults;
 pub mod health;
 pub mod health_check;
@@ -34,6 +35,7 @@ mod runner;
 mod usage_meter;
 pub mod xid;
 
+pub use drain::Drain;
 pub use gpu_faults::{GpuFaults, LATE_EVENT_SPAN};
 pub use probe_schedule::{ProbeSchedule, ProbeTarget};
 pub use reboot::{REBOOT_TIMEOUT, RebootAttempt, Rebooter};

@@ -19,6 +19,7 @@
 mod channel;
 mod client;
 mod container_session;
+mod drain_barrier;
 mod save_barrier;
 mod server;
 mod session;

@@ -88,10 +88,15 @@ impl StreamSender {
     }
 
     /// Sends all data of the source, and then `Eof`.
-    async fn send_all(&self, mut source: impl AsyncRead + Unpin) -> io::Result<()> {
+    async fn send_all(
+        &self,
+        mut source: impl AsyncRead + Unpin,
+        check_end: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
         while let Some(chunk) = read_chunk(&mut source).await? {
             self.send(&StreamFrame::Data(chunk)).await;
         }
+        check_end()?;
         self.send(&StreamFrame::Eof(Empty {})).await;
         Ok(())
     }
@@ -158,9 +163,10 @@ async fn copy_both_ways(
     sender: &StreamSender,
     receiver: &mut StreamReceiver,
     connection: &mut TcpStream,
+    check_end: impl FnOnce() -> io::Result<()>,
 ) -> Result<(), Fault> {
     let (source, sink) = connection.split();
-    let mut sending = pin!(sender.send_all(source));
+    let mut sending = pin!(sender.send_all(source, check_end));
     let written = {
         let mut writing = pin!(receiver.write_to(sink));
         tokio::select! {
@@ -188,9 +194,22 @@ pub async fn bridge_tcp(
     receiver: &mut StreamReceiver,
     connection: &mut TcpStream,
 ) -> Result<(), Fault> {
+    bridge_tcp_checked(sender, receiver, connection, || Ok(())).await
+}
+
+/// Like [`bridge_tcp`], but the end of the connection's data counts only if `check_end` succeeds.
+///
+/// # Errors
+/// The stream or the check has failed, or the connection was reset.
+pub async fn bridge_tcp_checked(
+    sender: &StreamSender,
+    receiver: &mut StreamReceiver,
+    connection: &mut TcpStream,
+    check_end: impl FnOnce() -> io::Result<()>,
+) -> Result<(), Fault> {
     connection.set_nodelay(true).map_err(reset)?;
     set_socket_linger(&*connection, Some(Duration::ZERO)).map_err(|it| reset(it.into()))?;
-    copy_both_ways(sender, receiver, connection).await?;
+    copy_both_ways(sender, receiver, connection, check_end).await?;
     set_socket_linger(&*connection, None).map_err(|it| reset(it.into()))
 }
 

@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
@@ -21,6 +21,8 @@ pub(crate) const SUPERVISOR_MARK: &str = "SPILLWAY_SUPERVISOR";
 
 /// `/proc/<pid>/stat` has a name of 64 bytes and 51 numbers.
 const STAT_MAX: usize = 2_048;
+/// The kernel sets this flag of a process before it closes its descriptors.
+const PF_EXITING: u32 = 4;
 
 /// A live process.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,6 +41,24 @@ impl Process {
     /// True while this same process runs, not one that reuses its pid.
     pub(crate) fn is_alive(&self) -> bool {
         process(self.pid).is_some_and(|it| it.started == self.started && !it.zombie)
+    }
+}
+
+/// The open `stat` file of a process. It also works from another PID namespace.
+pub(crate) struct ExitProbe(pub(crate) File);
+
+impl ExitProbe {
+    pub(crate) fn open(process: &Process) -> Option<Self> {
+        File::open(format!("/proc/{}/stat", process.pid)).ok().map(Self)
+    }
+
+    /// True from the beginning of the exit on. A pidfd tells only after the sockets have closed.
+    pub(crate) fn is_exiting(&self) -> bool {
+        let mut stat = [0; STAT_MAX];
+        let Ok(len) = self.0.read_at(&mut stat, 0) else { return true };
+        let stat = String::from_utf8_lossy(&stat[..len]);
+        let flags = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(6));
+        flags.and_then(|it| it.parse::<u32>().ok()).is_none_or(|it| it & PF_EXITING != 0)
     }
 }
 

@@ -213,6 +213,7 @@ impl Supervisor {
         let spec = &self.assignment.launch.spec;
         let mut attempt = AttemptState::new(spec.tasks_per_node, spec.grace, spec.time_limit)
             .with_signal(spec.signal)
+            .with_drain(spec.expose.is_some())
             .with_allocation(self.assignment.allocation);
         let mut plan = match self.prepare(&attempts, &mut attempt, users) {
             Ok(Some(plan)) => plan,
@@ -348,10 +349,7 @@ impl Supervisor {
             }
             self.receive(attempt);
             attempt.handle_timeout(self.env.clock.now());
-            if let Some(outcome) = reaper.sessions.poll(now, attempt.verdict()) {
-                attempt.handle_session_end(now, outcome);
-                reaper.sessions.poll(now, attempt.verdict());
-            }
+            reaper.poll_sessions(self.env.clock.now(), attempt);
             if attempt.is_ending() {
                 reaper.start_no_more();
             } else {
@@ -365,7 +363,7 @@ impl Supervisor {
                 Step::Kill => drop(reaper.kill()),
             }
             let is_reserved = !self.assignment.launch.has_tasks() || reaper.is_in_setup();
-            let is_over = reaper.is_over() && (!is_reserved || attempt.is_ending());
+            let is_over = reaper.is_over() && (!is_reserved || attempt.verdict().is_some());
             let may_end =
                 is_over && !attempt.is_provisional(now) && !reaper.sessions.has_commands();
             if (is_over && attempt.is_killing())
@@ -382,7 +380,8 @@ impl Supervisor {
             let busy = reaper.is_starting() || attempt.is_killing() || !reaper.has_handles();
             // The exit of a process wakes this loop only if the process is a task.
             let has_commands = reaper.has_remote_commands() || reaper.sessions.is_busy();
-            let rest = if is_over || has_commands { TICK_REST } else { TICK };
+            let is_polling = is_over || has_commands || attempt.drain.is_waiting();
+            let rest = if is_polling { TICK_REST } else { TICK };
             let rest = monitor_at.map_or(rest, |at| at.since(now));
             self.wait(attempt, reaper, if busy { TICK_BUSY } else { rest });
         }

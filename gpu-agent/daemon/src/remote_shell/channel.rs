@@ -122,6 +122,8 @@ specs::choice! {
         7 => Refused(Chunk),
         /// In place of a command: the server answers with `Exit` when its trainers have saved.
         8 => AwaitSave(Heartbeat),
+        /// In place of a command: the first node answers with `Exit` when it has drained.
+        1770 => AwaitDrain(Heartbeat),
         /// Signals the command's process group, unless the attempt is being stopped.
         9 => Signal(SignalNumber),
         /// In place of a command, to the first node. The step lasts until the client sends `Exit`

@@ -253,6 +253,7 @@ pub(super) fn copy_output(
             | Packet::Command(_)
             | Packet::Stdin(_)
             | Packet::AwaitSave(_)
+            | Packet::AwaitDrain(_)
             | Packet::Signal(_)
             | Packet::StartStep(_)
             | Packet::StepGranted(_)

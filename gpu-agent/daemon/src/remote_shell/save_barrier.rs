@@ -17,7 +17,7 @@ use specs::unit::Millis;
 use super::channel::{Channel, CommandExit, GangAccess, Heartbeat, Packet, PacketSender};
 
 /// How much later than another node this one may receive the order to stop.
-const STOP_DELAY_MAX: Millis = Millis(5_000);
+pub(super) const STOP_DELAY_MAX: Millis = Millis(5_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CONNECT_TRIES: u32 = 3;
 

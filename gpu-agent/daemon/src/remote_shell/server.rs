@@ -12,6 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use fabric_quic::env::Env;
+use gpu_agent_core::Drain;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use specs::job::host_list;
@@ -20,6 +21,7 @@ use specs::wire::agent::Launch;
 use super::PROGRAM;
 use super::channel::{Channel, GangAccess, Heartbeat, Packet, Side, Variable};
 use super::container_session;
+use super::drain_barrier::DrainBarrier;
 use super::save_barrier::SaveBarrier;
 use super::session::{self, CommandContext};
 use super::step_processes::StepProcesses;
@@ -49,6 +51,7 @@ struct ServerState {
     context: CommandContext,
     children: Arc<SessionChildren>,
     barrier: Arc<SaveBarrier>,
+    drain: DrainBarrier,
     steps: StepProcesses,
     scheduler: StepScheduler,
 }
@@ -98,6 +101,7 @@ impl RemoteShellServer {
             context,
             children,
             barrier,
+            drain: DrainBarrier::new(),
             steps,
             scheduler,
         });
@@ -162,6 +166,15 @@ impl RemoteShellServer {
         self.shared.barrier.are_others_saving()
     }
 
+    pub(crate) fn report_drain(&self, drain: Drain) {
+        self.shared.drain.report(drain);
+    }
+
+    /// Always false on the first node itself.
+    pub(crate) fn is_first_node_draining(&self) -> bool {
+        self.shared.drain.is_first_draining(&self.shared.env, &self.shared.access)
+    }
+
     /// True while a connection is being served.
     pub(crate) fn has_sessions(&self) -> bool {
         Arc::strong_count(&self.shared) > 1
@@ -209,6 +222,9 @@ impl ServerState {
         };
         if let Packet::AwaitSave(_) = request {
             return self.barrier.serve(channel.sender);
+        }
+        if let Packet::AwaitDrain(_) = request {
+            return self.drain.serve(&self.env, channel.sender);
         }
         if let Packet::StartStep(demand) = request {
             return self.scheduler.serve(channel, demand, &self.steps);

@@ -24,7 +24,9 @@ use fabric_quic::connection::Connection;
 use fabric_quic::endpoint::{Endpoint, WeakEndpoint};
 use fabric_quic::env::Env;
 use fabric_quic::lane::Lane;
-use fabric_quic::lane::session_stream::{SessionStream, StreamReceiver, StreamSender, bridge_tcp};
+use fabric_quic::lane::session_stream::{
+    SessionStream, StreamReceiver, StreamSender, bridge_tcp, bridge_tcp_checked,
+};
 use fabric_quic::pool::{Pool, SESSIONS};
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
@@ -39,6 +41,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use crate::attempt::files::Attempts;
+use crate::attempt::process_table::ExitProbe;
 use command_streams::CommandStreams;
 use supervisor_call::SupervisorCall;
 
@@ -150,12 +153,25 @@ impl AgentSessions {
         })?;
         let mut call = SupervisorCall::open(&self.attempts, &request).await?;
         sender.send(&StreamFrame::Opened(Empty {})).await;
-        let descriptors = call.take_descriptors();
+        let mut descriptors = call.take_descriptors();
         match target {
             StreamTarget::Watch(_) => call.exit_code().await,
             StreamTarget::Port(_) => {
-                let mut connection = tcp_stream(descriptors).map_err(unusable)?;
+                let mut connection = tcp_stream(&mut descriptors).map_err(unusable)?;
                 bridge_tcp(sender, receiver, &mut connection).await.map(|()| 0)
+            }
+            StreamTarget::WatchReplica(_) => loop {
+                sender.send(&call.next().await?).await;
+            },
+            StreamTarget::Exposed(_) => {
+                drop(call);
+                let mut connection = tcp_stream(&mut descriptors).map_err(unusable)?;
+                let server = descriptors.pop().map(|it| ExitProbe(it.into()));
+                bridge_tcp_checked(sender, receiver, &mut connection, move || {
+                    check_server(server.as_ref())
+                })
+                .await
+                .map(|()| 0)
             }
             StreamTarget::Command(_) => {
                 let streams = CommandStreams::new(descriptors).map_err(unusable)?;
@@ -165,7 +181,16 @@ impl AgentSessions {
     }
 }
 
-fn tcp_stream(mut descriptors: Vec<OwnedFd>) -> io::Result<TcpStream> {
+/// The kernel closes the connections of a killed server just as the server would. A response without
+/// a length would then look complete.
+fn check_server(server: Option<&ExitProbe>) -> io::Result<()> {
+    if server.is_none_or(ExitProbe::is_exiting) {
+        return Err(io::Error::other("the job's server has exited"));
+    }
+    Ok(())
+}
+
+fn tcp_stream(descriptors: &mut Vec<OwnedFd>) -> io::Result<TcpStream> {
     let stream = std::net::TcpStream::from(descriptors.pop().ok_or(io::ErrorKind::NotFound)?);
     stream.set_nonblocking(true)?;
     TcpStream::from_std(stream)

@@ -1,5 +1,6 @@
 //! The agent's socket to a supervisor, for one stream. It sends the request, and receives `Opened`
 //! with descriptors, and then `Exit`. `Failed` may replace either.
+//! A gateway's watch also has notices.
 
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -44,7 +45,7 @@ impl SupervisorCall {
         Ok(code)
     }
 
-    async fn next(&mut self) -> Result<StreamFrame, Fault> {
+    pub(super) async fn next(&mut self) -> Result<StreamFrame, Fault> {
         loop {
             match self.inbox.pop().map_err(|_| lost(SUPERVISOR))? {
                 Some(StreamFrame::Failed(fault)) => return Err(fault),

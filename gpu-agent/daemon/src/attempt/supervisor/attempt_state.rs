@@ -1,6 +1,7 @@
 //! A supervisor's decisions: when to terminate the tasks, when to kill them, and which outcome to
 //! report. Uses no processes and no clock.
 
+use gpu_agent_core::Drain;
 use specs::id::Revision;
 use specs::job::LimitSignal;
 use specs::job::user_signal::{SignalOrder, UserSignal};
@@ -16,6 +17,8 @@ use crate::attempt::refusal::Refusal;
 const EVICTION_SPAN: Millis = Millis(1_000);
 /// An attempt whose allocation is about to expire has this long to set up its signal handlers.
 const SIGNAL_DELAY: Millis = Millis(2_000);
+/// SIGINT, SIGQUIT and SIGTERM. A server may continue after any other signal.
+const ENDING_SIGNALS: [u32; 3] = [2, 3, 15];
 
 /// The next action on the tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +51,7 @@ pub(super) struct AttemptState {
     signalled: Option<Instant>,
     /// The revision of the last signal of a user that was sent.
     last_user_signal: Revision,
+    pub(super) drain: Drain,
     terminate: bool,
     /// When the tasks were terminated.
     terminated_at: Option<Instant>,
@@ -73,6 +77,7 @@ impl AttemptState {
             signal: None,
             signalled: None,
             last_user_signal: Revision(0),
+            drain: Drain::new(false),
             terminate: false,
             terminated_at: None,
             overran: None,
@@ -84,6 +89,10 @@ impl AttemptState {
 
     pub(super) fn with_signal(self, signal: Option<LimitSignal>) -> Self {
         Self { signal, ..self }
+    }
+
+    pub(super) fn with_drain(self, is_exposed: bool) -> Self {
+        Self { drain: Drain::new(is_exposed), ..self }
     }
 
     pub(super) fn with_allocation(self, allocation: Option<AllocationPlan>) -> Self {
@@ -102,8 +111,16 @@ impl AttemptState {
         if self.verdict.is_some() || !is_due(self.signal_at(), now) {
             return None;
         }
-        self.signalled = self.time_limit_at();
-        self.signal.map(|it| it.number)
+        let number = self.signal?.number;
+        let limit = self.time_limit_at()?;
+        if ENDING_SIGNALS.contains(&number) {
+            self.drain.handle_stop(now, limit.min(now.after(self.grace)));
+        }
+        if self.drain.is_waiting() {
+            return None;
+        }
+        self.signalled = Some(limit);
+        Some(number)
     }
 
     /// The next of these signals that the tasks have not had. None is sent before they have started.
@@ -131,6 +148,9 @@ impl AttemptState {
     /// A task ended, or could not be run: its exit is `outcome`.
     pub(super) fn handle_exit(&mut self, now: Instant, outcome: Outcome) {
         self.left = self.left.saturating_sub(1);
+        if self.left == 0 || !outcome.is_success() {
+            self.drain.skip();
+        }
         if self.verdict.is_some() {
             return;
         }
@@ -148,6 +168,7 @@ impl AttemptState {
     pub(super) fn handle_eviction(&mut self, now: Instant) {
         self.withdraw_exit(now);
         self.end(now, evicted(), self.grace);
+        self.drain.skip();
         self.terminate = false;
     }
 
@@ -165,6 +186,7 @@ impl AttemptState {
 
     /// The sessions of an interactive job have ended.
     pub(super) fn handle_session_end(&mut self, now: Instant, outcome: Outcome) {
+        self.drain.skip();
         self.end(now, outcome, self.grace);
     }
 
@@ -181,6 +203,7 @@ impl AttemptState {
     /// Applies the agent's latest orders.
     pub(super) fn handle_orders(&mut self, now: Instant, orders: SupervisorOrders) {
         self.deadline = orders.deadline;
+        self.drain.handle_lease(now, orders.deadline);
         self.warn_at = orders.warn_at;
         self.time_limit = orders.time_limit.unwrap_or(self.time_limit);
         if let Some(End { outcome, grace }) = orders.end {
@@ -229,13 +252,14 @@ impl AttemptState {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let [limit, warning, signal] = [self.time_limit_at(), self.warn_at, self.signal_at()]
             .map(|at| at.filter(|_| self.verdict.is_none()));
+        let signal = signal.filter(|_| !self.drain.is_waiting());
         [self.deadline, limit, warning, signal, self.kill_at].into_iter().flatten().min()
     }
 
     pub(super) fn poll_step(&mut self) -> Step {
         if self.killed {
             Step::Kill
-        } else if self.terminate {
+        } else if self.terminate && !self.drain.is_waiting() {
             Step::Terminate
         } else {
             Step::LetRun
@@ -253,8 +277,9 @@ impl AttemptState {
         self.verdict.is_some()
     }
 
+    /// The outcome, once the tasks may be ended.
     pub(super) fn verdict(&self) -> Option<&Outcome> {
-        self.verdict.as_ref()
+        self.verdict.as_ref().filter(|_| !self.drain.is_waiting())
     }
 
     pub(super) fn is_killing(&self) -> bool {
@@ -279,7 +304,9 @@ impl AttemptState {
         let is_first = self.verdict.is_none();
         self.verdict.get_or_insert(outcome);
         let kill_at = now.after(grace);
-        self.kill_at = Some(self.kill_at.map_or(kill_at, |known| known.min(kill_at)));
+        let kill_at = self.kill_at.map_or(kill_at, |known| known.min(kill_at));
+        self.kill_at = Some(kill_at);
+        self.drain.handle_stop(now, kill_at);
         if grace == Millis::ZERO {
             self.killed = true;
         } else if is_first {
@@ -521,6 +548,42 @@ mod tests {
         attempt.handle_timeout(Instant(550));
         assert_eq!(attempt.poll_step(), Step::Kill);
         assert_eq!(attempt.into_outcome().cause(), Some(Cause::TimeLimit));
+    }
+
+    #[test]
+    fn each_kind_of_stop_drains_for_half_the_grace_period_and_kills_on_time() {
+        let warned = SupervisorOrders { warn_at: Some(Instant(10)), ..until(500) };
+        let limited = SupervisorOrders { time_limit: Some(Millis(10)), ..until(500) };
+        for orders in [stop(500), warned, limited] {
+            let mut attempt = started(1).with_drain(true);
+            attempt.handle_orders(Instant(10), orders);
+            let steps = [10, 59, 60, 110].map(Instant).map(|now| {
+                attempt.handle_timeout(now);
+                attempt.drain.handle_requests(now, true);
+                attempt.poll_step()
+            });
+            assert_eq!(steps, [Step::LetRun, Step::LetRun, Step::Terminate, Step::Kill]);
+        }
+    }
+
+    #[test]
+    fn a_failed_task_needs_no_drain() {
+        let mut attempt = started(2).with_drain(true);
+        attempt.handle_exit(Instant(10), Outcome::exited(3, 0));
+        assert_eq!(attempt.poll_step(), Step::Terminate);
+    }
+
+    #[test]
+    fn the_signal_before_the_limit_waits_for_requests_only_if_it_ends_a_server() {
+        for (number, expected) in [(10, [Some(10), None]), (15, [None, Some(15)])] {
+            let signal = LimitSignal { number, before: Millis(900) };
+            let mut attempt = started(1).with_drain(true).with_signal(Some(signal));
+            let before = attempt.poll_signal(Instant(100));
+            assert_eq!(attempt.poll_timeout(), Some(Instant(500)));
+            attempt.drain.handle_requests(Instant(101), false);
+            assert_eq!([before, attempt.poll_signal(Instant(101))], expected);
+            assert_eq!(attempt.drain.is_serving(), number == 10);
+        }
     }
 
     #[test]

@@ -16,6 +16,8 @@ use specs::job::batch_script::BatchScript;
 use specs::job::container::ARRAY_INDEX_VARIABLE;
 use specs::job::files::WORK_FOLDER;
 use specs::job::setup::CACHE_FOLDER;
+use specs::job::variables::ENDPOINT_SECRET_VARIABLE;
+use specs::wire::image::Password;
 
 use super::home_cache;
 use super::launcher_files::LauncherFiles;
@@ -40,6 +42,8 @@ use crate::remote_shell;
 /// Variables that tasks inherit from the agent's environment.
 const INHERITED: &[&str] =
     &["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TZ", "TMPDIR", "LD_LIBRARY_PATH"];
+/// The variables from which common servers read the token that they require.
+const SERVER_TOKENS: [&str; 3] = ["JUPYTER_TOKEN", "LLAMA_API_KEY", "VLLM_API_KEY"];
 
 /// Builds the environments of an attempt's tasks on this node.
 pub(super) struct Environment<'a> {
@@ -51,6 +55,8 @@ pub(super) struct Environment<'a> {
     pub(super) cache: Option<&'a HeldCache>,
     /// The network interface on which the other nodes of a gang reach this one.
     pub(super) interface: Option<String>,
+    /// Present on the first node of an exposed job.
+    pub(super) endpoint_secret: Option<Password>,
 }
 
 /// The tasks that `RANK` and `WORLD_SIZE` count.
@@ -126,6 +132,7 @@ impl Environment<'_> {
             None => self.set_agent_user(&mut variables),
         }
         self.set_cache(&mut variables);
+        self.set_secret(&mut variables, &SERVER_TOKENS);
         if let Some(script) = &spec.script {
             self.set_script(&mut variables, script);
             return variables.0;
@@ -210,6 +217,13 @@ impl Environment<'_> {
         let private = self.sandbox.map_or_else(|| home.join(".cache"), |_| "/tmp".into());
         variables.set_if_missing("TORCH_EXTENSIONS_DIR", private.join("torch_extensions"));
         variables.set_path(home_cache::VARIABLE, folder);
+    }
+
+    fn set_secret(&self, variables: &mut Variables, names: &[&str]) {
+        let Some(secret) = &self.endpoint_secret else { return };
+        for name in names {
+            variables.set(name, &secret.0);
+        }
     }
 
     fn set_prolog(&self, variables: &mut Variables) {
@@ -350,6 +364,7 @@ impl Environment<'_> {
         let launch = &self.assignment.launch;
         variables.set("MASTER_ADDR", &launch.master_address);
         variables.set("MASTER_PORT", launch.master_port);
+        self.set_secret(variables, &[ENDPOINT_SECRET_VARIABLE]);
         if launch.ports > 0 {
             let last = launch.master_port.saturating_add(launch.ports - 1);
             let ports = (launch.master_port..=last).map(|port| port.to_string());

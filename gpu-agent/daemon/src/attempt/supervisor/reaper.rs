@@ -239,6 +239,23 @@ impl Reaper {
         }
     }
 
+    /// Follows the streams of sessions, and the drain that depends on them.
+    pub(super) fn poll_sessions(&mut self, now: Instant, attempt: &mut AttemptState) {
+        let is_watched = self.sessions.poll_gateways(!attempt.drain.is_serving());
+        if attempt.drain.is_waiting() {
+            let shell = self.remote_shell.as_ref();
+            let is_needed = shell.is_some_and(RemoteShellServer::is_first_node_draining);
+            attempt.drain.handle_requests(now, is_watched || is_needed);
+        }
+        if let Some(server) = &self.remote_shell {
+            server.report_drain(attempt.drain);
+        }
+        if let Some(outcome) = self.sessions.poll(now, attempt.verdict()) {
+            attempt.handle_session_end(now, outcome);
+            self.sessions.poll(now, attempt.verdict());
+        }
+    }
+
     pub(super) fn accept_remote_commands(&mut self) {
         if let Some(server) = &mut self.remote_shell {
             server.accept();

@@ -4,6 +4,7 @@
 mod command;
 mod interactive;
 mod listeners;
+mod threads;
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice, Read};
@@ -12,7 +13,6 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use nix::sys::socket::getsockopt;
@@ -25,7 +25,10 @@ use specs::id::{Epoch, JobId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::Empty;
-use specs::wire::session::{Session, StreamFrame, StreamRequest, StreamTarget};
+use specs::wire::image::Password;
+use specs::wire::session::{
+    ReplicaNotice, Session, SessionKind, StreamFrame, StreamRequest, StreamTarget,
+};
 
 use crate::attempt::files::Attempts;
 use crate::attempt::process_table::{self, Marks, Process};
@@ -36,6 +39,8 @@ use crate::attempt::slurm_tasks;
 use crate::attempt::task_context::TaskContext;
 use command::{CommandLauncher, RunningCommand};
 use interactive::{CommandEnd, InteractiveJob};
+use listeners::{JobConnection, PortConnector};
+use threads::OpenerThreads;
 
 /// The most connections that are accepted before the supervisor checks its deadline again.
 const ACCEPT_BATCH: usize = 16;
@@ -46,6 +51,7 @@ const EXIT_SPAN: Millis = Millis(200);
 pub(super) struct SessionServer {
     listener: UnixListener,
     opener: Arc<StreamOpener>,
+    threads: OpenerThreads,
     /// Present on the first node of an interactive job.
     interactive: Option<InteractiveJob>,
     /// Set once the attempt is ending.
@@ -61,11 +67,21 @@ struct StreamOpener {
     first_task: u32,
     tasks: Vec<Arc<TaskContext>>,
     master_port: u32,
+    connector: PortConnector,
+    /// Present on the first node of an exposed job.
+    gateways: Option<Mutex<GatewayWatches>>,
     launcher: CommandLauncher,
     /// The main command of an interactive job waits for the setup step, as tasks do.
     is_in_setup: AtomicBool,
     /// Never held during a spawn.
     streams: Mutex<Vec<OpenStream>>,
+}
+
+/// A gateway closes its watch when a draining replica has answered its requests.
+struct GatewayWatches {
+    /// Invariant: each socket has received it.
+    notice: ReplicaNotice,
+    sockets: Vec<UnixStream>,
 }
 
 struct OpenStream {
@@ -79,25 +95,38 @@ impl SessionServer {
         attempts: &Attempts,
         assignment: &Assignment,
         tasks: Vec<Arc<TaskContext>>,
+        endpoint_secret: Option<Password>,
     ) -> Result<Self, Refusal> {
         let listener = attempts.listen_for_sessions(assignment.lease).map_err(|error| {
             Refusal::new(Cause::Disk, format!("cannot create the socket for sessions: {error}"))
         })?;
         let Assignment { job, epoch, launch, .. } = assignment;
+        let slurm_marks = slurm_tasks::marks(attempts, assignment);
+        let notice = endpoint_secret.map(|secret| ReplicaNotice { secret, is_draining: false });
         let opener = Arc::new(StreamOpener {
             job: *job,
             epoch: *epoch,
             first_task: launch.node_rank.saturating_mul(launch.spec.tasks_per_node),
             tasks,
             master_port: launch.master_port,
+            connector: PortConnector::new(slurm_marks.clone()),
+            gateways: notice
+                .map(|notice| Mutex::new(GatewayWatches { notice, sockets: Vec::new() })),
             launcher: CommandLauncher::new(*job, *epoch),
             is_in_setup: launch.spec.setup.is_some().into(),
             streams: Mutex::default(),
         });
         let is_interactive = launch.spec.launch.is_interactive && launch.node_rank == 0;
         let interactive = is_interactive.then(|| InteractiveJob::new(launch.session_wait));
-        let slurm_marks = slurm_tasks::marks(attempts, assignment);
-        Ok(Self { listener, opener, interactive, hang_up_at: None, was_used: false, slurm_marks })
+        Ok(Self {
+            listener,
+            opener,
+            threads: OpenerThreads::default(),
+            interactive,
+            hang_up_at: None,
+            was_used: false,
+            slurm_marks,
+        })
     }
 
     /// Becomes readable when the agent opens a stream.
@@ -120,8 +149,7 @@ impl SessionServer {
             self.was_used = true;
             let opener = self.opener.clone();
             // Without a thread, the agent sees the socket close.
-            let _ =
-                thread::Builder::new().name("session".into()).spawn(move || opener.serve(socket));
+            self.threads.run(move || drop(opener.serve(socket)));
         }
         // The supervisor's own signals must not look like a command's exit.
         let verdict = verdict.filter(|outcome| {
@@ -139,8 +167,23 @@ impl SessionServer {
         self.interactive.as_mut()?.poll(now, &open, &exits)
     }
 
+    /// Tells the gateways when a drain begins. Returns true while one of them watches.
+    pub(super) fn poll_gateways(&self, is_draining: bool) -> bool {
+        let Some(gateways) = &self.opener.gateways else { return false };
+        let mut gateways = gateways.lock();
+        if is_draining && !gateways.notice.is_draining {
+            gateways.notice.is_draining = true;
+            gateways.send(&StreamFrame::Replica(gateways.notice.clone()));
+        }
+        gateways.sockets.retain(is_connected);
+        !gateways.sockets.is_empty()
+    }
+
     /// Tells the remaining streams that the attempt has ended.
     pub(super) fn close(&self, outcome: &Outcome) {
+        if let Some(gateways) = &self.opener.gateways {
+            gateways.lock().send(&StreamFrame::Failed(ended(outcome)));
+        }
         for stream in self.opener.streams.lock().drain(..) {
             send(&stream.socket, &StreamFrame::Failed(ended(outcome)), &[]);
         }
@@ -182,6 +225,7 @@ impl StreamOpener {
         let request: StreamRequest = Inbox::default().wait(&mut socket)?;
         socket.set_nonblocking(true)?;
         match self.open(&request, &socket) {
+            Ok(_) if request.session.kind == SessionKind::Serve => {}
             Ok(command) => self.streams.lock().push(OpenStream { socket, command }),
             Err(fault) => send(&socket, &StreamFrame::Failed(fault), &[]),
         }
@@ -206,8 +250,18 @@ impl StreamOpener {
             StreamTarget::Watch(_) => {}
             StreamTarget::Port(port) => {
                 let base = if port.is_relative { self.master_port } else { 0 };
-                let stream = task.in_network(|| listeners::connect(base + u32::from(port.number)));
-                descriptors.push(stream.map_err(crate::error::internal)??.into());
+                descriptors.push(self.connect(task, base + u32::from(port.number))?.stream.into());
+            }
+            StreamTarget::Exposed(_) => {
+                self.gateways_of(&request.session)?;
+                let connection = self.connect(task, self.master_port)?;
+                descriptors.extend(connection.server.map(|probe| OwnedFd::from(probe.0)));
+                descriptors.push(connection.stream.into());
+            }
+            StreamTarget::WatchReplica(_) => {
+                let socket = socket.try_clone().map_err(crate::error::internal)?;
+                self.gateways_of(&request.session)?.lock().add(socket);
+                return Ok(None);
             }
             StreamTarget::Command(command) => {
                 if command.is_main && self.is_in_setup.load(Ordering::Relaxed) {
@@ -222,6 +276,15 @@ impl StreamOpener {
         Ok(running)
     }
 
+    fn connect(&self, task: &TaskContext, port: u32) -> Result<JobConnection, Fault> {
+        task.in_network(|| self.connector.connect(port)).map_err(crate::error::internal)?
+    }
+
+    fn gateways_of(&self, session: &Session) -> Result<&Mutex<GatewayWatches>, Fault> {
+        let gateways = self.gateways.as_ref().filter(|_| session.task == 0);
+        gateways.ok_or_else(|| Fault::new(FaultCode::Forbidden, "the task exposes no port"))
+    }
+
     fn task_of(&self, session: &Session) -> Result<&Arc<TaskContext>, Fault> {
         let is_own = session.job == self.job && session.epoch == self.epoch;
         let rank = session.task.checked_sub(self.first_task).filter(|_| is_own);
@@ -230,11 +293,24 @@ impl StreamOpener {
     }
 }
 
+impl GatewayWatches {
+    fn add(&mut self, socket: UnixStream) {
+        send(&socket, &StreamFrame::Opened(Empty {}), &[]);
+        send(&socket, &StreamFrame::Replica(self.notice.clone()), &[]);
+        self.sockets.push(socket);
+    }
+
+    fn send(&self, message: &StreamFrame) {
+        for socket in &self.sockets {
+            send(socket, message, &[]);
+        }
+    }
+}
+
 impl OpenStream {
     /// Returns false if the stream has ended. With a verdict, its command is hung up.
     fn poll(&self, verdict: Option<&Outcome>, exits: &mut Vec<CommandEnd>) -> bool {
-        let read = (&self.socket).read(&mut [0]);
-        let is_connected = read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        let is_connected = is_connected(&self.socket);
         let Some(command) = &self.command else { return is_connected };
         if let Some(code) = command.exit_code().filter(|_| is_connected) {
             send(&self.socket, &StreamFrame::Exit(code), &[]);
@@ -251,13 +327,17 @@ impl OpenStream {
     }
 }
 
+fn is_connected(mut socket: &UnixStream) -> bool {
+    socket.read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+}
+
 fn ended(outcome: &Outcome) -> Fault {
     let verb = if outcome.ending == Ending::Exited { "has ended" } else { "was stopped" };
     let colon = if outcome.detail.is_empty() { "" } else { ": " };
     Fault::new(FaultCode::Conflict, format!("the job {verb}{colon}{}", outcome.detail))
 }
 
-/// The two frames of a stream fit into the socket's buffer. An agent that is gone needs none.
+/// The few frames of a stream fit into the socket's buffer. An agent that is gone needs none.
 fn send(socket: &UnixStream, message: &StreamFrame, descriptors: &[OwnedFd]) {
     let descriptors: Vec<BorrowedFd<'_>> = descriptors.iter().map(AsFd::as_fd).collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];

@@ -13,6 +13,7 @@ use rustix::process::{Pid, getegid, geteuid};
 use specs::id::LeaseId;
 use specs::job::host_list;
 use specs::wire::agent::{Cause, LogStream, Outcome};
+use specs::wire::image::Password;
 
 use crate::attempt::account_cache::{AccountCaches, HeldCache};
 use crate::attempt::files::Attempts;
@@ -133,6 +134,7 @@ pub(super) fn prepare(
         sandbox: sandbox.as_ref(),
         cache: cache.as_deref(),
         interface,
+        endpoint_secret: endpoint_secret(env, assignment),
     };
     let PreparedTasks { tasks, setup_step, contexts, pipes } =
         PreparedTasks::new(&environment, &workdir)?;
@@ -142,7 +144,8 @@ pub(super) fn prepare(
         let context = command_context(&environment, first)?;
         remote_shell = Some(RemoteShellServer::new(env, &assignment.launch, listener, context));
     }
-    let sessions = SessionServer::listen(attempts, assignment, contexts)?;
+    let sessions =
+        SessionServer::listen(attempts, assignment, contexts, environment.endpoint_secret)?;
     let output_copy = OutputCopy::start(attempts, assignment, &workdir, sandbox.as_ref())?;
     Ok(Plan {
         tasks,
@@ -155,6 +158,11 @@ pub(super) fn prepare(
         sessions,
         sandbox,
     })
+}
+
+fn endpoint_secret(env: &Env, assignment: &Assignment) -> Option<Password> {
+    let is_replica = assignment.launch.spec.expose.is_some() && assignment.launch.node_rank == 0;
+    is_replica.then(|| Password(hex::encode(env.random_bytes::<32>())))
 }
 
 fn command_context(

@@ -1,14 +1,17 @@
 //! Connects to a TCP listener of this attempt. On the node's network, a port alone does not
 //! identify its owner.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
 
-use crate::attempt::process_table;
+use crate::attempt::isolation::network::listeners::tcp_listeners;
+use crate::attempt::process_table::{self, ExitProbe, Marks, Process};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
@@ -24,34 +27,104 @@ struct TcpSocket {
     inode: u64,
 }
 
-/// No byte is sent before the owner of the other end is verified.
-pub(super) fn connect(port: u32) -> Result<TcpStream, Fault> {
-    let refused =
-        Fault::new(FaultCode::NotFound, format!("the job does not listen on port {port}"));
-    let sockets = sockets_on(port);
-    let mut own = own_inodes();
-    let listener = choose(&sockets, &own).ok_or_else(|| refused.clone())?;
-    let stream = TcpStream::connect_timeout(&listener.destination(), CONNECT_TIMEOUT);
-    let stream = stream.map_err(|error| {
-        Fault::new(
-            FaultCode::NotFound,
-            format!("cannot connect to port {port} of the job: {error}"),
-        )
-    })?;
-    // The port may have changed hands meanwhile. A server may also have stopped listening because
-    // it takes only one connection.
-    let client = stream.local_addr().map_err(|_| refused.clone())?;
-    let mut after = sockets_on(port);
-    if choose(&after, &own) == Some(listener) {
-        return Ok(stream);
+/// The process that holds each socket, by inode. Of several, it is the oldest.
+type SocketHolders = BTreeMap<u64, SocketHolder>;
+
+#[derive(Clone)]
+struct SocketHolder {
+    process: Process,
+    /// The entry in `/proc/<pid>/fd`.
+    descriptor: PathBuf,
+}
+
+/// Remembers the owners of listeners, so that only the first connection to one scans processes.
+pub(super) struct PortConnector {
+    /// Present if a Slurm cluster may start tasks of the attempt.
+    slurm_marks: Option<Marks>,
+    known: Mutex<SocketHolders>,
+}
+
+pub(super) struct JobConnection {
+    pub(super) stream: TcpStream,
+    /// None if the server has exited already.
+    pub(super) server: Option<ExitProbe>,
+}
+
+impl PortConnector {
+    pub(super) fn new(slurm_marks: Option<Marks>) -> Self {
+        Self { slurm_marks, known: Mutex::default() }
     }
-    own.extend(own_inodes());
-    let remaining = sockets_on(port);
-    after.retain(|it| it.inode != 0 && !own.contains(&it.inode));
-    let is_foreign = after
-        .iter()
-        .any(|it| it.competes_with(&listener) || (it.remote == client && remaining.contains(it)));
-    if is_foreign { Err(refused) } else { Ok(stream) }
+
+    /// No byte is sent before the owner of the other end is verified.
+    pub(super) fn connect(&self, port: u32) -> Result<JobConnection, Fault> {
+        let refused =
+            Fault::new(FaultCode::NotFound, format!("the job does not listen on port {port}"));
+        let sockets = listeners_on(port);
+        let holders = self.holders_of(&sockets);
+        let own = holders.keys().copied().collect();
+        let listener = choose(&sockets, &own).ok_or_else(|| refused.clone())?;
+        let server = holders.get(&listener.inode).and_then(|it| ExitProbe::open(&it.process));
+        let stream = TcpStream::connect_timeout(&listener.destination(), CONNECT_TIMEOUT);
+        let stream = stream.map_err(|error| {
+            Fault::new(
+                FaultCode::NotFound,
+                format!("cannot connect to port {port} of the job: {error}"),
+            )
+        })?;
+        let client = stream.local_addr().map_err(|_| refused.clone())?;
+        let is_unchanged = choose(&listeners_on(port), &own) == Some(listener);
+        if !is_unchanged && self.is_foreign(&listener, client, own) {
+            return Err(refused);
+        }
+        Ok(JobConnection { stream, server })
+    }
+
+    /// The port may have changed hands. A server may also have stopped listening because it takes
+    /// only one connection.
+    fn is_foreign(&self, listener: &TcpSocket, client: SocketAddr, mut own: BTreeSet<u64>) -> bool {
+        let port = listener.local.port().into();
+        let mut after = sockets_on(port);
+        own.extend(self.scan().into_keys());
+        let remaining = sockets_on(port);
+        after.retain(|it| it.inode != 0 && !own.contains(&it.inode));
+        after
+            .iter()
+            .any(|it| it.competes_with(listener) || (it.remote == client && remaining.contains(it)))
+    }
+
+    fn holders_of(&self, listeners: &[TcpSocket]) -> SocketHolders {
+        let mut known = self.known.lock();
+        let mut holders = select(&known, listeners);
+        holders.retain(|inode, holder| socket_inode(&holder.descriptor) == Some(*inode));
+        if listeners.is_empty() || choose(listeners, &holders.keys().copied().collect()).is_some() {
+            return holders;
+        }
+        *known = self.scan();
+        select(&known, listeners)
+    }
+
+    /// The sockets that the attempt's processes have open.
+    fn scan(&self) -> SocketHolders {
+        let all = process_table::processes();
+        let mut alive = process_table::own_descendants(&all);
+        if let Some(marks) = &self.slurm_marks {
+            alive.extend(process_table::alive(&marks.matching(), &all));
+        }
+        alive.sort_by_key(|process| (process.started, process.pid));
+        let mut holders = SocketHolders::new();
+        for process in alive {
+            let entries = fs::read_dir(format!("/proc/{}/fd", process.pid)).into_iter().flatten();
+            for descriptor in entries.flatten().map(|entry| entry.path()) {
+                let Some(inode) = socket_inode(&descriptor) else { continue };
+                holders.entry(inode).or_insert(SocketHolder { process, descriptor });
+            }
+        }
+        holders
+    }
+}
+
+fn select(holders: &SocketHolders, listeners: &[TcpSocket]) -> SocketHolders {
+    listeners.iter().filter_map(|it| Some((it.inode, holders.get(&it.inode)?.clone()))).collect()
 }
 
 /// An own listener whose connections no other listener can take.
@@ -90,14 +163,21 @@ fn sockets_on(port: u32) -> Vec<TcpSocket> {
     sockets.filter(|socket| u32::from(socket.local.port()) == port).collect()
 }
 
-/// The sockets that the attempt's processes have open.
-fn own_inodes() -> BTreeSet<u64> {
-    let alive = process_table::own_descendants(&process_table::processes());
-    let folders = alive.iter().filter_map(|it| fs::read_dir(format!("/proc/{}/fd", it.pid)).ok());
-    let links = folders.flatten().filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
-    links
-        .filter_map(|it| it.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok())
+/// Some kernels and sandboxes have no socket diagnostics.
+fn listeners_on(port: u32) -> Vec<TcpSocket> {
+    let Ok(mut listeners) = tcp_listeners() else {
+        return sockets_on(port).into_iter().filter(|it| it.is_listener).collect();
+    };
+    listeners.retain(|_, local| u32::from(local.port()) == port);
+    listeners
+        .into_iter()
+        .map(|(inode, local)| TcpSocket { local, remote: local, is_listener: true, inode })
         .collect()
+}
+
+fn socket_inode(descriptor: &Path) -> Option<u64> {
+    let link = fs::read_link(descriptor).ok()?;
+    link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
 }
 
 fn parse_row(line: &str) -> Option<TcpSocket> {
@@ -125,6 +205,9 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::OwnedFd;
+    use std::process::Command;
+
     use super::*;
 
     fn listener(address: &str, inode: u64) -> TcpSocket {
@@ -150,7 +233,26 @@ mod tests {
     fn listener_is_found_in_the_kernels_table() {
         let listener = TcpListener::bind("127.0.0.3:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let found = sockets_on(address.port().into());
-        assert!(found.iter().any(|it| it.is_listener && it.local == address), "{found:?}");
+        let inode = rustix::fs::fstat(&listener).unwrap().st_ino;
+        for found in [sockets_on(address.port().into()), listeners_on(address.port().into())] {
+            let own = choose(&found, &[inode].into());
+            assert_eq!(own.map(|it| it.local), Some(address), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn a_known_port_is_refused_after_it_has_changed_hands() {
+        let listener = TcpListener::bind("127.0.0.4:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut child =
+            Command::new("sleep").arg("600").stdin(OwnedFd::from(listener)).spawn().unwrap();
+        let connector = PortConnector::new(None);
+        let server = connector.connect(address.port().into()).unwrap().server.unwrap();
+        assert!(!server.is_exiting());
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(server.is_exiting());
+        let _foreign = TcpListener::bind(address).unwrap();
+        assert!(connector.connect(address.port().into()).is_err());
     }
 }
