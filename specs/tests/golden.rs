@@ -15,6 +15,7 @@ mod backups;
 mod buckets;
 mod controllers;
 mod data_sets;
+mod endpoints;
 mod engines;
 mod enrolment;
 mod enumerations;
@@ -56,6 +57,7 @@ const SOURCES: &[&str] = &[
     "job/container",
     "job/data_sets",
     "job/dependency",
+    "job/expose",
     "job/feature",
     "job/files",
     "fault",
@@ -141,6 +143,7 @@ const SOURCES: &[&str] = &[
     "wire/rotation",
     "wire/script_jobs",
     "wire/secret",
+    "wire/endpoint",
     "wire/session",
     "wire/store",
 ];

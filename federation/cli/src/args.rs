@@ -23,6 +23,7 @@ use crate::controller::upgrade::UpgradeCommand;
 use crate::data::DataSetCommand;
 use crate::demo::router::RouterArgs;
 use crate::demo::{BenchArgs, DemoArgs};
+use crate::endpoint::ExposedCommand;
 use crate::gpu::GpuCommand;
 use crate::help;
 use crate::job::JobCommand;
@@ -93,6 +94,9 @@ pub(crate) enum Command {
     /// Manage the tokens and keys that jobs get with `--secret`
     #[command(subcommand)]
     Secret(SecretCommand),
+    /// List the addresses of jobs with `--expose`, and manage their keys
+    #[command(subcommand)]
+    Endpoint(ExposedCommand),
     /// Manage your own tokens for scripts and the HTTP API
     #[command(subcommand)]
     Token(ApiTokenCommand),

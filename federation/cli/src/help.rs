@@ -11,7 +11,16 @@ struct CommandGroup {
 const GROUPS: &[CommandGroup] = &[
     CommandGroup {
         heading: "Run jobs",
-        commands: &["job", "data", "capacity", "secret", "registry", "web", "slurm-commands"],
+        commands: &[
+            "job",
+            "endpoint",
+            "data",
+            "capacity",
+            "secret",
+            "registry",
+            "web",
+            "slurm-commands",
+        ],
     },
     CommandGroup { heading: "Connect to a site", commands: &["login", "context", "token"] },
     CommandGroup { heading: "Try Spillway", commands: &["demo", "simulate", "replay", "bench"] },

@@ -20,6 +20,7 @@ mod controller;
 mod data;
 mod decimal;
 mod demo;
+mod endpoint;
 mod error;
 mod gpu;
 mod help;
@@ -239,6 +240,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Grant(command) => lending::grants(app, command).await,
         Command::Loan(command) => lending::loans(app, command).await,
         Command::Token(command) => Box::pin(access::api_token::run(app, command)).await,
+        Command::Endpoint(command) => Box::pin(endpoint::run(app, command)).await,
         Command::Secret(command) => Box::pin(access::secret::run(app, command)).await,
         Command::Registry(command) => access::registry::run(app, command).await,
         Command::Usage(command) => Box::pin(usage::run(app, command)).await,

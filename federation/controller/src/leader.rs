@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use crate::access::{list_exchange, peer_keys, removals, sealing};
 use crate::backup::recovery;
 use crate::reachability::agent_tasks;
+use crate::reachability::apps_addresses::AppsAddresses;
 use crate::reachability::peer_calls::{call_peer, keep_linked};
 use crate::reachability::peer_reports::ReportSender;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
@@ -92,7 +93,12 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
     let changes = ChangeLog::new(&state, CHANGES_MAX);
     drop(state);
     shared.alarms.clear();
-    let begun = LeaderTerm { since: shared.env.clock.now(), leader, changes };
+    let begun = LeaderTerm {
+        since: shared.env.clock.now(),
+        leader,
+        changes,
+        apps: AppsAddresses::default(),
+    };
     shared.leading.with(|leading| *leading = Some(begun));
     shared.active_term.send_replace(term);
     tracing::info!(term, "leading");

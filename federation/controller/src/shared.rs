@@ -34,6 +34,7 @@ use crate::history::recorder::Recorder;
 use crate::leader_lock::LeaderLock;
 use crate::progress_watchdog::ProgressCounters;
 use crate::reachability::agent_load::AgentLoad;
+use crate::reachability::apps_addresses::AppsAddresses;
 use crate::reachability::call_rates::CallRates;
 use crate::reachability::connections::Connections;
 use crate::reachability::peer_calls::PeerLink;
@@ -53,6 +54,7 @@ pub(crate) struct LeaderTerm {
     pub(crate) since: Instant,
     pub(crate) leader: Leader,
     pub(crate) changes: ChangeLog,
+    pub(crate) apps: AppsAddresses,
 }
 
 specs::collections!(LeaderTerm: leader, changes);

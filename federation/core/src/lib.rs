@@ -145,7 +145,8 @@ pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use rules::restart::check_restart;
 pub use rules::sessions::{
-    SessionPlace, authorize_session, check_session_user, locate_session, node_rank_of,
+    SessionPlace, authorize_session, check_session_user, is_web_gateway, locate_session, may_serve,
+    node_rank_of, session_tenant,
 };
 pub use rules::sso::{
     ID_TOKEN_AGE_MAX, MappedRights, SignInPlan, plan_sign_in, sso_provider, users_of,
@@ -198,6 +199,7 @@ pub use view::client::{
 };
 pub use view::copies::{last_live_copies, mark_single_copies};
 pub use view::credentials::{registry_login_view, registry_login_views, secret_view, secret_views};
+pub use view::endpoints::{endpoint_replicas, endpoint_views, explain_wait};
 pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::job_cost::{CostPreview, check_hard_budget, cost_preview};

@@ -42,9 +42,9 @@ use specs::codec::{DecodeError, Message, OrDefault};
 use specs::gpu::HealthLimits;
 use specs::id::StoreId;
 use specs::id::{
-    AccountId, ControllerId, DataName, EndpointName, Epoch, GpuClass, GpuIndex, GrantId, JobId,
-    KeyId, LeaseId, NodeId, NodeRequestId, RequestId, ReservationName, Revision, SiteId, TokenId,
-    UserId,
+    AccountId, ControllerId, DataName, EndpointLabel, EndpointName, Epoch, GpuClass, GpuIndex,
+    GrantId, JobId, KeyId, LeaseId, NodeId, NodeRequestId, RequestId, ReservationName, Revision,
+    SiteId, TokenId, UserId,
 };
 use specs::job::files::FolderId;
 use specs::job::packed::PackedSpec;
@@ -332,13 +332,16 @@ pub struct State {
     /// The bytes of the folders of each account and its subaccounts.
     pub(crate) stored_bytes: Index<AccountId, u64>,
     pub(crate) scripts: scripts::ScriptIndex,
+    /// The jobs of each endpoint, including those that have ended.
+    pub(crate) exposed: Index<index::ExposedKey, ()>,
     /// The total number of GPUs of all nodes.
     pub(crate) gpus: u32,
 }
 
 specs::collections! {
     State: agreed, queue, ended, node_leases, node_lapsed, peer_loans, drawn, named, beside, used,
-    running, permits, reserved, dependents, holder_keys, revoked_keys, stored_bytes, scripts
+    running, permits, reserved, dependents, holder_keys, revoked_keys, stored_bytes, scripts,
+    exposed
 }
 
 impl core::ops::Deref for State {
@@ -500,6 +503,7 @@ impl State {
         Self {
             stored_bytes: files::index_stored_bytes(&agreed.folders),
             scripts: scripts::ScriptIndex::of(&agreed.jobs),
+            exposed: index::index_exposed(&agreed.jobs),
             holder_keys: access::index_holders(&agreed),
             revoked_keys: access::index_revoked(&agreed),
             agreed,
@@ -576,6 +580,16 @@ impl State {
     /// Queued jobs, highest priority first.
     pub fn queued(&self) -> impl Iterator<Item = &Job> {
         self.queue.keys().filter_map(|key| self.jobs.get(&key.job))
+    }
+
+    /// The jobs of an endpoint that are not archived, in the order of their ids.
+    pub fn exposed_jobs<'a>(
+        &'a self,
+        label: &EndpointLabel,
+    ) -> impl Iterator<Item = &'a Job> + use<'a> {
+        let from = index::ExposedKey { label: label.clone(), job: JobId(0) };
+        let to = index::ExposedKey { label: label.clone(), job: JobId(u128::MAX) };
+        self.exposed.range(from..=to).filter_map(|(key, ())| self.jobs.get(&key.job))
     }
 
     /// Leases with a part on the node that has not ended.

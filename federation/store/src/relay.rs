@@ -1,6 +1,7 @@
 //! Relays the streams of sessions: from a user or from the store of a job's home, to an agent or to
 //! the store of the job's host. It reads only the first frame of a stream.
 
+mod limits;
 mod table;
 
 use std::sync::Arc;

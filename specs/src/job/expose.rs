@@ -68,6 +68,14 @@ impl ExposeSpec {
     }
 }
 
+impl JobSpec {
+    /// True if the job is useless where no session reaches it.
+    #[must_use]
+    pub fn needs_sessions(&self) -> bool {
+        self.launch.is_interactive || self.expose.is_some()
+    }
+}
+
 impl EndpointId {
     /// The label under the apps domain: `chat--acme--vision`, or `notebook--acme---ada` for a
     /// personal endpoint. If that is ambiguous or invalid, the label ends with a digest instead.

@@ -62,7 +62,12 @@ impl TryFrom<RawJobFile> for JobSpec {
         let RawMetadata { name, labels } = raw.metadata;
         let resources = raw.spec.complete_resources()?;
         let replicas = raw.spec.replicas.clone();
+        let expose = raw.spec.expose.take();
+        let has_class = raw.spec.class.is_some();
         let mut spec = spec(raw.spec, &name, labels)?;
+        if let Some(expose) = expose {
+            expose.add_to(&mut spec, has_class)?;
+        }
         super::replicas::set_sizes(&mut spec, &replicas)?;
         let resources = resources.matching(&spec);
         if let Some(pod) = &mut spec.pod {
@@ -138,7 +143,6 @@ fn spec(
         launch: OrDefault(launch),
         after: OrDefault(dependencies(raw.after)?),
         notify: notify(raw.notify)?,
-        expose: None,
         output_files: OrDefault(OutputFiles { stdout: raw.run.stdout, stderr: raw.run.stderr }),
         reservation: reservation(raw.reservation.as_deref())?,
         ..JobSpec::named(&name)

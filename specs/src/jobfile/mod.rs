@@ -19,6 +19,7 @@ mod data;
 #[cfg(feature = "files")]
 mod document;
 mod error;
+mod expose;
 mod files;
 #[cfg(feature = "files")]
 mod foreign_formats;
@@ -55,6 +56,7 @@ pub use blank::{Blank, Restriction, refuse_blank};
 pub use config_maps::RawConfigMap;
 pub use convert::{API_VERSION, KIND};
 pub use error::{JobFileError, Path, Place, Step};
+pub use expose::RawExpose;
 #[cfg(feature = "files")]
 pub use foreign_formats::batch_directive;
 pub use kubernetes_quantity::{

@@ -187,7 +187,8 @@ impl SessionKind {
     pub fn method(self) -> Method {
         match self {
             Self::Exec => Method::JobExec,
-            Self::PortForward | Self::Serve => Method::JobPortForward,
+            Self::PortForward => Method::JobPortForward,
+            Self::Serve => Method::JobServe,
         }
     }
 }

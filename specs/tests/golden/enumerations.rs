@@ -19,6 +19,7 @@ use specs::wire::client::{
     AuditDefectKind, BucketTaskState, DataState, GpuAllocation, GpuFitness, HashState, JobGroup,
     JobState, KeyKind, NodeState, NotifyChannel, RecordLog, ResultState, UsageView, UserRole,
 };
+use specs::wire::endpoint::AbsenceKind;
 use specs::wire::engine::{AllocationPhase, Obstacle};
 use specs::wire::failure::NodeFailureKind;
 use specs::wire::method::Method;
@@ -83,6 +84,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         CgroupLayout,
         GuestPolicy,
         SessionKind,
+        AbsenceKind,
         ScriptState,
         RecordStatus,
         UsageKind,

@@ -81,6 +81,7 @@ pub(crate) fn submitted() -> JobSubmitted {
         remark: "no quota".to_owned(),
         script_number: 9,
         highest_cost: Some(super::usage::HIGHEST_COST),
+        url: super::endpoints::URL.into(),
     }
 }
 

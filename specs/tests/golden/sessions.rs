@@ -17,6 +17,7 @@ pub(crate) fn all() -> Vec<Sample> {
         job,
         epoch: Epoch(2),
         task: 3,
+        tenant: "acme".parse().ok(),
     };
     let size = TerminalSize { columns: 80, rows: 24 };
     let terminal = TerminalRequest { name: "xterm".into(), size };
@@ -33,7 +34,7 @@ pub(crate) fn all() -> Vec<Sample> {
     let connection = Blob(vec![1, 2]);
     vec![
         sample(&JobTask { job, task: 3 }),
-        sample(&SessionStores { stores: vec![files::address()] }),
+        sample(&SessionStores { stores: vec![files::address()], tenant: session.tenant.clone() }),
         sample(&session),
         sample(&StreamRequest { session, target, lease: LeaseId(5) }),
         sample(&size),

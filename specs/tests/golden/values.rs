@@ -54,6 +54,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(super::data_sets::all());
     all.extend(super::secrets::all());
     all.extend(super::notifications::all());
+    all.extend(super::endpoints::all());
     all.extend(super::prefetch::all());
     all.extend(super::network_checks::all());
     all.extend(lending::all());
@@ -131,6 +132,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         secrets: OrDefault(super::secrets::of_job()),
         repeats: Some(JobId(7)),
         notify: 12,
+        expose: Some(Box::new(super::endpoints::expose())),
         config_maps: vec![super::pod_objects::config_map()],
         elastic: Some(specs::job::elastic::ElasticSize { max: 16, min: 8, step: 4 }),
         setup: Some(Box::new(super::failures::setup_step())),
@@ -572,6 +574,7 @@ pub(crate) fn job_view() -> client::JobView {
         endpoint: Some(endpoint()),
         pull: Some(images::PROGRESS),
         session_obstacle: "refused".into(),
+        url: super::endpoints::URL.into(),
     }
 }
 

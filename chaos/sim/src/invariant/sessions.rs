@@ -23,6 +23,7 @@ pub(crate) fn on_launch(world: &World, at: NodeRef, known: &KnownAttempt) -> Bro
             job: known.job,
             epoch,
             task: 0,
+            tenant: None,
         };
         for caller in world.sites.iter().filter(|it| is_misrouted(state, &it.name, &session)) {
             let detail = format!("{} enters attempt {epoch} of {}", caller.name, known.job);

@@ -521,6 +521,7 @@ mod tests {
             endpoint: None,
             pull: None,
             session_obstacle: String::new(),
+            url: String::new(),
         }
     }
 

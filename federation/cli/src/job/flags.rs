@@ -10,8 +10,8 @@ use specs::id::JobName;
 use specs::job::JobSpec;
 use specs::job::buckets::{is_url, split_path_and_url};
 use specs::jobfile::{
-    JobFileError, OneOrMany, Path, RawCheckpoint, RawData, RawInput, RawJobFile, RawOutputs,
-    RawResume, RawSpec, parse_span,
+    JobFileError, OneOrMany, Path, RawCheckpoint, RawData, RawExpose, RawInput, RawJobFile,
+    RawOutputs, RawResume, RawSpec, parse_span,
 };
 
 use super::args::parse_label;
@@ -67,6 +67,12 @@ pub(crate) struct JobFlags {
     /// `host` keeps the node's network and its RDMA devices [default: private; host for a gang]
     #[arg(long, value_name = "MODE")]
     network: Option<String>,
+    /// Publish the job's HTTP server on $MASTER_PORT; an account's jobs with one NAME are replicas
+    #[arg(long, value_name = "NAME")]
+    expose: Option<String>,
+    /// With --expose, send requests only while this path succeeds, such as `/health`
+    #[arg(long, value_name = "PATH")]
+    ready: Option<String>,
     /// Time limit, such as `2h` or `1h30m`
     #[arg(long, short = 't', alias = "time-limit", value_name = "SPAN")]
     time: Option<String>,
@@ -358,6 +364,7 @@ impl JobFlags {
 
     fn set_command(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
         set(&mut spec.network, self.network.clone());
+        RawExpose::set(&mut spec.expose, self.expose.as_deref(), self.ready.as_deref());
         set(&mut spec.run.starts_on, self.starts_on.clone());
         set(&mut spec.run.setup, self.setup.clone().map(OneOrMany::One));
         set(&mut spec.run.image, self.image.clone());
@@ -427,6 +434,8 @@ impl JobFlags {
             "spec.run.startsOn" => ("--starts-on", self.starts_on.is_some()),
             "spec.run.setup" => ("--setup", self.setup.is_some()),
             "spec.network" => ("--network", self.network.is_some()),
+            "spec.expose.name" => ("--expose", self.expose.is_some()),
+            "spec.expose.ready" => ("--ready", self.ready.is_some()),
             "spec.run.image" => ("--image", self.image.is_some()),
             "spec.run.mounts" => ("--mount", !self.mount.is_empty()),
             "spec.run.workdir" => ("--workdir", self.workdir.is_some()),

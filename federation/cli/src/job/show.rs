@@ -183,6 +183,10 @@ pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
     if let Some(endpoint) = &job.endpoint {
         details.push(("Address", address_text(endpoint)));
     }
+    if let Some(expose) = &spec.expose {
+        details.push(("Endpoint", expose.name.to_string()));
+        details.push(("URL", crate::endpoint::url_text(&job.url).to_owned()));
+    }
     if !job.session_obstacle.is_empty() {
         details.push(("Sessions", job.session_obstacle.clone()));
     }

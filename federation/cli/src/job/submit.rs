@@ -182,7 +182,11 @@ async fn submit_one(
         Some(request) => request.clone(),
         None => new_request_id(client)?,
     };
+    let is_exposed = spec.expose.is_some();
     let done = jobs::submit::submit(client, &request, spec).await?;
+    if is_exposed {
+        note(&format!("URL: {}", crate::endpoint::url_text(&done.url)));
+    }
     cost::note_highest(done.highest_cost);
     let remarks: Vec<&str> = [&remark, &done.remark]
         .into_iter()

@@ -75,6 +75,7 @@ registry.list | registry ls
 registry.login | registry login {n}.example --password-stdin
 registry.logout | registry logout {n}.example | registry login {n}.example --account acme --password-stdin
 secret.list | secret ls
+exposed.list | endpoint ls
 secret.set | secret set {n}
 secret.remove | secret rm {n} | secret set {n} --account acme
 reservation.end | reservation delete {n} | reservation create {n} --account acme --node b1 --start {count}h --duration 1m
@@ -116,7 +117,10 @@ controller.add | controller add --dir {n} --listen {address}
 ";
 /// No subcommand has one of these as its purpose, or it would disconnect the other rows' users.
 /// The controller's tests call them.
-const WITHOUT_COMMAND: [&str; 19] = [
+const WITHOUT_COMMAND: [&str; 22] = [
+    "exposed.announce",
+    "exposed.show",
+    "job.serve",
     "event.list",
     "gateway.call",
     "history.show",

@@ -136,6 +136,10 @@ document! {
         address: Option<String> = job.endpoint.as_ref().map(|it| it.address.clone()),
         /// The ports on which it may listen.
         ports: Vec<u32> = job.endpoint.iter().flat_map(ports).collect(),
+        /// The name of the endpoint that it serves.
+        endpoint: Option<String> = job.spec.expose.as_ref().map(|it| it.name.to_string()),
+        /// The address of that endpoint; null unless `federation web` publishes it.
+        url: Option<String> = Some(job.url.clone()).filter(|url| !url.is_empty()),
         /// Why its host admits no `job exec` and `job port-forward`; usually null.
         session_obstacle: Option<String> =
             Some(job.session_obstacle.clone()).filter(|text| !text.is_empty()),
@@ -244,6 +248,9 @@ pub struct JobSubmittedDocument {
     /// Absent without a time limit, and if neither a price nor a budget applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub highest_cost: Option<HighestCostDocument>,
+    /// The address of an exposed job; absent unless `federation web` publishes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
 }
 
 impl JobSubmittedDocument {
@@ -254,6 +261,7 @@ impl JobSubmittedDocument {
             revision: done.revision.0,
             repeated: done.repeated,
             highest_cost: done.highest_cost.as_ref().map(Into::into),
+            url: Some(done.url.clone()).filter(|url| !url.is_empty()),
         }
     }
 }

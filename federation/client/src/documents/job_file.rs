@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 use specs::gpu::BurnInTier;
+use specs::job::expose::ExposeSpec;
 use specs::job::pod::gang::{PodGang, PodHost};
 use specs::job::pod::resources::PodAmounts;
 use specs::job::pod::{PodOptions, PodSource, PodVariable};
@@ -44,6 +45,11 @@ pub fn script(spec: &JobSpec) -> Option<&str> {
 fn signal(signal: LimitSignal) -> Value {
     let name = SIGNALS.iter().find(|(_, number)| *number == signal.number).map(|it| it.0);
     json!({ "name": name, "before": span(signal.before) })
+}
+
+fn expose(expose: &ExposeSpec) -> Value {
+    let personal = expose.is_personal.then_some(true);
+    json!({ "name": expose.name.as_str(), "ready": non_empty(&expose.ready), "personal": personal })
 }
 
 fn resume(resume: ResumePolicy) -> Value {
@@ -145,6 +151,7 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
             "retry": { "max": spec.retries, "on": retry_causes(spec) },
             "progress": spec.progress.map(progress),
             "network": spec.launch.has_host_network.then_some("host"),
+            "expose": spec.expose.as_deref().map(expose),
             "onPartition": spec.on_partition.as_str(),
             "placement": placement(spec),
             "health": needs.proof.as_ref().map(|it| json!({

@@ -17,7 +17,8 @@ use specs::wire::client::Empty;
 use specs::wire::method::{Method, rpc};
 use specs::wire::parts::StoreAddress;
 use specs::wire::session::{
-    JobPort, JobTask, Session, SessionCommand, SessionKind, StreamRequest, StreamTarget,
+    JobPort, JobTask, Session, SessionCommand, SessionKind, SessionStores, StreamRequest,
+    StreamTarget,
 };
 
 use crate::{Client, ClientError, ClientResult};
@@ -54,18 +55,17 @@ impl TaskAccess {
     }
 
     /// Fails if no session of that kind would open. The job need not run yet.
-    pub async fn stores(&mut self, kind: SessionKind) -> ClientResult<Vec<StoreAddress>> {
+    pub async fn stores(&mut self, kind: SessionKind) -> ClientResult<SessionStores> {
         let Self { client, task, .. } = self;
         let answer = match kind {
             SessionKind::Exec => client.poll(rpc::JobExec, task, Millis::ZERO).await,
-            SessionKind::PortForward | SessionKind::Serve => {
-                client.poll(rpc::JobPortForward, task, Millis::ZERO).await
-            }
+            SessionKind::Serve => client.poll(rpc::JobServe, task, Millis::ZERO).await,
+            SessionKind::PortForward => client.poll(rpc::JobPortForward, task, Millis::ZERO).await,
         };
         if answer.as_ref().is_err_and(super::lookup::is_unsupported) {
             client.require_version(ClusterVersion::SESSIONS, "a session").await?;
         }
-        Ok(answer?.stores)
+        answer
     }
 
     /// Starts a command, at most once.
@@ -95,11 +95,12 @@ impl TaskAccess {
         };
         let JobTask { job, task } = self.task;
         let id = SessionId(env.random_u128());
-        let session = Session { id, kind: target.kind(), user, job, epoch, task };
+        let mut session = Session { id, kind: target.kind(), user, job, epoch, task, tenant: None };
         let deadline = env.clock.now().after(self.client.budget());
         let mut tries = 0;
         loop {
-            let mut stores = Box::pin(self.stores(session.kind)).await?;
+            let SessionStores { mut stores, tenant } = Box::pin(self.stores(session.kind)).await?;
+            session.tenant = tenant;
             // One store may lack a route that another has.
             let first = tries % stores.len().max(1);
             stores.rotate_left(first);

@@ -6,6 +6,7 @@ pub(crate) mod agent_channels;
 pub(crate) mod agent_load;
 pub(crate) mod agent_redial;
 pub(crate) mod agent_tasks;
+pub(crate) mod apps_addresses;
 pub(crate) mod call_rates;
 pub(crate) mod connections;
 pub(crate) mod controller_calls;

@@ -13,11 +13,11 @@ use specs::wire::method::{Method, Rpc, rpc};
 
 use super::{
     agent, api_tokens, audit, authority, backup, buckets, burn_in, cached_copies, controller,
-    credentials, data_sets, enrol, events, files, invitation, job, job_check, job_status, lending,
-    listing, login, logs, maintenance, network_check, notifications, output, output_copies,
-    overview, peer, peer_probe, prices, quota, recovered, renew, reserve, restart, script_change,
-    script_list, sessions, settings, signals, site, sso, store_requests, stores, submit, upgrade,
-    usage, user,
+    credentials, data_sets, enrol, events, exposed, files, invitation, job, job_check, job_status,
+    lending, listing, login, logs, maintenance, network_check, notifications, output,
+    output_copies, overview, peer, peer_probe, prices, quota, recovered, renew, reserve, restart,
+    script_change, script_list, sessions, settings, signals, site, sso, store_requests, stores,
+    submit, upgrade, usage, user,
 };
 use crate::access::{audited, key_rotation, list_exchange, members};
 use crate::history;
@@ -112,6 +112,10 @@ pub(super) async fn dispatch(
         JobLogs(body) => Box::pin(logs::for_client(shared, request, body)).await,
         JobExec(body) => sessions::stores_for(shared, request, body).await,
         JobPortForward(body) => sessions::stores_for(shared, request, body).await,
+        JobServe(body) => sessions::stores_for_replica(shared, request, body.job).await,
+        ExposedShow(body) => exposed::show(shared, request, body).await,
+        ExposedList(Empty {}) => exposed::list(shared, request).await,
+        ExposedAnnounce(body) => exposed::announce(shared, request, body),
         ScriptList(body) => Box::pin(script_list::list(shared, request, body)).await,
         ScriptSite(body) => script_list::describe_site(shared, request, body).await,
         ScriptChange(body) => Box::pin(script_change::change(shared, request, body)).await,

@@ -49,7 +49,8 @@ pub(crate) fn view(
     spec: Arc<JobSpec>,
 ) -> JobView {
     let view = shared.with_view(|leader| job_view_of(state, job, spec, leader));
-    Redaction::new(state, principal).job(view)
+    let url = super::exposed::url_of(shared, principal, job).unwrap_or_default();
+    Redaction::new(state, principal).job(JobView { url, ..view })
 }
 
 /// A job in a listing.

@@ -41,6 +41,7 @@ mod dependencies;
 mod dispatch;
 mod enrol;
 mod events;
+mod exposed;
 mod files;
 mod forward;
 mod invitation;

@@ -2,13 +2,15 @@
 
 use fabric_quic::identity::Identity;
 use federation_core::{
-    SessionPlace, State, authorize_session, check_session_user, locate_session, node_rank_of,
+    Job, SessionPlace, State, authorize_session, check_session_user, locate_session, may_serve,
+    node_rank_of, session_tenant,
 };
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
-use specs::id::NodeId;
+use specs::id::{JobId, NodeId};
 use specs::version::ClusterVersion;
 use specs::wire::method::Method;
+use specs::wire::parts::StoreAddress;
 use specs::wire::session::{
     JobTask, NodeRoute, OpenSessions, RevokedSession, RevokedSessions, SessionQuery, SessionRoute,
     SessionStores, StoreDialed,
@@ -16,7 +18,7 @@ use specs::wire::session::{
 
 use super::lookup;
 use super::store_requests::{identify, store_name};
-use super::stores::invalid;
+use super::stores::{invalid, require_store};
 use crate::access::audited;
 use crate::reachability::controller_calls::call_agent;
 use crate::request::{ClientRequest, decode};
@@ -32,21 +34,34 @@ pub(crate) async fn stores_for(
     let job = lookup::find_by_id(shared, request, &state, job).await?.job;
     check_session_user(request.principal()?, &job)?;
     node_rank_of(&job.spec(), task)?;
-    if let Some(fault) = shared.with_leader(|leader, _| leader.session_obstacle(&job).cloned())? {
+    Ok(SessionStores { stores: relays(shared, &state, &job)?, tenant: None })
+}
+
+/// As [`stores_for`], for a gateway's session with an exposed job.
+pub(crate) async fn stores_for_replica(
+    shared: &Shared,
+    request: &ClientRequest,
+    id: JobId,
+) -> Result<SessionStores, Fault> {
+    let state = shared.confirm().await?;
+    let principal = request.principal()?;
+    let Some(job) = state.jobs.get(&id).filter(|job| may_serve(&state, principal, job)) else {
+        let message = format!("{id} is not an exposed job that {} may enter", principal.user);
+        return Err(Fault::new(FaultCode::NotFound, message));
+    };
+    Ok(SessionStores { stores: relays(shared, &state, job)?, tenant: session_tenant(job) })
+}
+
+fn relays(shared: &Shared, state: &State, job: &Job) -> Result<Vec<StoreAddress>, Fault> {
+    if let Some(fault) = shared.with_leader(|leader, _| leader.session_obstacle(job).cloned())? {
         return Err(fault);
     }
-    let site = &shared.site;
-    if state.stores.is_empty() {
-        let message = format!("sessions pass through a store, and {site} has no store");
-        return Err(Fault::new(FaultCode::NotFound, message)
-            .with_hint("an admin starts one with `federation store serve`"));
-    }
+    require_store(shared, state, "sessions")?;
     // A new leader has not heard from any store yet.
-    let stores = shared.with_leader(|leader, _| {
-        let up = leader.store_addresses(&state);
-        if up.is_empty() { leader.writable_stores(&state) } else { up }
-    })?;
-    Ok(SessionStores { stores })
+    shared.with_leader(|leader, _| {
+        let up = leader.store_addresses(state);
+        if up.is_empty() { leader.writable_stores(state) } else { up }
+    })
 }
 
 /// Admits a session that has arrived at a store, and returns its next hop.

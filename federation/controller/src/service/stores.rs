@@ -88,6 +88,17 @@ pub(super) fn check_store_started(shared: &Shared, state: &State) -> Result<(), 
     Ok(())
 }
 
+/// Refuses `traffic` at a site that has no store to relay it.
+pub(super) fn require_store(shared: &Shared, state: &State, traffic: &str) -> Result<(), Fault> {
+    check_store_started(shared, state)?;
+    if !state.stores.is_empty() {
+        return Ok(());
+    }
+    let message = format!("{traffic} pass through a store, and {} has no store", shared.site);
+    Err(Fault::new(FaultCode::NotFound, message)
+        .with_hint("an admin starts one with `federation store serve`"))
+}
+
 pub(crate) async fn list(shared: &Shared) -> Result<StoreViews, Fault> {
     let state = shared.confirm().await?;
     check_store_started(shared, &state)?;

@@ -223,6 +223,7 @@ async fn admit(
     }
     let at = shared.env.clock.wall();
     let has_scripts = submits.iter().any(|it| it.spec.script.is_some());
+    let has_exposed = submits.iter().any(|it| it.spec.expose.is_some());
     let mut commands = Vec::with_capacity(submits.len());
     let mut checked = Vec::with_capacity(submits.len());
     for submit in submits {
@@ -254,7 +255,17 @@ async fn admit(
                 Box::pin(script_number(shared, &submitted.jobs)).await.unwrap_or_default();
         }
     }
+    if has_exposed {
+        for submitted in outcomes.iter_mut().flatten() {
+            submitted.url = url(shared, request, &submitted.jobs).unwrap_or_default();
+        }
+    }
     outcomes
+}
+
+fn url(shared: &Shared, request: &ClientRequest, jobs: &[JobId]) -> Option<String> {
+    let state = shared.group.state();
+    super::exposed::url_of(shared, request.principal.as_ref()?, state.jobs.get(jobs.first()?)?)
 }
 
 fn reads_earlier_commands(spec: &JobSpec) -> bool {
@@ -489,6 +500,9 @@ pub(crate) fn check(
     if spec.due(at).is_some_and(|due| due <= at) {
         let message = "the job is not valid: spec.time.finishBy: has passed";
         return Err(Fault::new(FaultCode::InvalidArgument, message));
+    }
+    if spec.expose.is_some() {
+        super::stores::require_store(shared, state, "requests to an endpoint")?;
     }
     federation_core::check_pod_fields(state, spec)?;
     placeable(shared, state, spec)

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use specs::id::{JobId, RequestId};
 
 use crate::command::{ArchiveJobs, Reply};
-use crate::state::index::EndKey;
+use crate::state::index::{EndKey, ExposedKey};
 use crate::state::{Job, State};
 
 /// A job that is being archived.
@@ -39,6 +39,9 @@ pub(crate) fn archive(state: &mut State, command: &ArchiveJobs) -> Reply {
         }
         if let Some(number) = state.jobs.get(id).and_then(Job::script_number) {
             state.scripts.all.remove(&number);
+        }
+        if let Some(key) = state.jobs.get(id).and_then(ExposedKey::of) {
+            state.exposed.remove(&key);
         }
         state.agreed.jobs.remove(id);
         super::files::folders::collect_garbage(state, *id);

@@ -19,7 +19,7 @@ use super::{buckets, dependency, lease, quota, script_number, service, start_wai
 use crate::command::{AdmitJobs, CancelJobs, Reply};
 use crate::rules;
 use crate::state::charge::account_of;
-use crate::state::index::EndKey;
+use crate::state::index::{EndKey, ExposedKey};
 use crate::state::{
     ATTEMPTS_MAX, Attempt, Ended, Job, JobPhase, Queued, RequestRecord, State, StopReason,
 };
@@ -68,6 +68,9 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
         let job = Job { array_index, unix_name: unix_name.clone(), ..new };
         state.queue.insert(job.queue_key(), job.queue_entry());
         state.scripts.insert(&job);
+        if let Some(key) = ExposedKey::of(&job) {
+            state.exposed.insert(key, ());
+        }
         state.agreed.jobs.insert(id, job);
     }
     start_wait::handle_admission(state, command);

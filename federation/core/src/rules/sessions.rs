@@ -3,12 +3,13 @@
 use alloc::format;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{LeaseId, NodeId, SiteId};
+use specs::id::{AccountId, LeaseId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::version::ClusterVersion;
 use specs::wire::agent::AttemptPhase;
 use specs::wire::client::UserRole;
-use specs::wire::session::Session;
+use specs::wire::method::Method;
+use specs::wire::session::{Session, SessionKind};
 
 use super::access::Principal;
 use super::files::access::FolderCaller;
@@ -36,6 +37,29 @@ pub fn check_session_user(principal: &Principal, job: &Job) -> Result<(), Fault>
         .with_hint("only the job's submitter and the admins of its home may"))
 }
 
+/// True for the shared web server. The sender of notifications has the same role.
+#[must_use]
+pub fn is_web_gateway(state: &State, principal: &Principal) -> bool {
+    principal.role == UserRole::Gateway
+        && state.users.get(&principal.user).is_some_and(|user| user.sends.is_none())
+}
+
+/// True if the principal may send requests to the job. A user needs the right to forward its ports.
+#[must_use]
+pub fn may_serve(state: &State, principal: &Principal, job: &Job) -> bool {
+    let may_forward = Method::JobPortForward.permission().is_granted(principal.role, false)
+        && principal.sees(state, job)
+        && check_session_user(principal, job).is_ok();
+    job.spec.expose().is_some() && (may_forward || is_web_gateway(state, principal))
+}
+
+/// The account by which stores limit the job's streams. Users can invent subaccounts, so it is the
+/// top-level one.
+#[must_use]
+pub fn session_tenant(job: &Job) -> Option<AccountId> {
+    job.account().line().next()
+}
+
 /// Checks the rights of a store's caller, at the start of a session and while it lasts. The
 /// attempt may have ended: its last output can still be in transit.
 ///
@@ -48,6 +72,9 @@ pub fn authorize_session(
 ) -> Result<(), Fault> {
     match caller {
         FolderCaller::User(principal) if principal.user == session.user => {
+            if session.kind == SessionKind::Serve {
+                return authorize_serving(state, principal, session);
+            }
             principal.authorize(session.kind.method())?;
             let job = state.jobs.get(&session.job).filter(|job| principal.sees(state, job));
             check_session_user(principal, job.ok_or_else(|| not_running(session))?)
@@ -115,6 +142,16 @@ pub(crate) fn obstacle_at(host: &SiteId, allows: Option<bool>) -> Option<Fault> 
         Fault::new(FaultCode::Forbidden, format!("{host} refuses sessions for guests"))
             .with_hint(hint)
     })
+}
+
+fn authorize_serving(state: &State, principal: &Principal, session: &Session) -> Result<(), Fault> {
+    let job = state.jobs.get(&session.job).filter(|job| may_serve(state, principal, job));
+    let job = job.ok_or_else(|| not_running(session))?;
+    if session.task != 0 || session.tenant != session_tenant(job) {
+        let message = "a session for an endpoint has to name task 0 and the job's tenant";
+        return Err(Fault::new(FaultCode::Forbidden, message));
+    }
+    Ok(())
 }
 
 fn place_in(state: &State, lease: LeaseId, session: &Session) -> Result<SessionPlace, Fault> {

@@ -23,6 +23,10 @@ pub fn inherit_from_parent(state: &State, job: &Job, spec: &mut JobSpec) -> Resu
         let message = "a job submits only batch scripts that name no stored files";
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
+    // It would receive the requests for any endpoint of the submitter.
+    if spec.expose.is_some() {
+        return Err(Fault::new(FaultCode::Forbidden, "a job submits no exposed jobs"));
+    }
     let parent = job.whole_spec();
     spec.repeats = None;
     spec.account.clone_from(&parent.account);

@@ -1,7 +1,8 @@
 //! The keys of the indexes that are derived from agreed state, and the derivation of some.
 
 use specs::id::{
-    AccountId, GpuIndex, GrantId, JobId, LeaseId, NodeId, ReservationName, Revision, SiteId,
+    AccountId, EndpointLabel, GpuIndex, GrantId, JobId, LeaseId, NodeId, ReservationName, Revision,
+    SiteId,
 };
 use specs::unit::Timestamp;
 use specs::wire::peer::LoanSlot;
@@ -55,6 +56,25 @@ pub(crate) fn index_reserved(
         }
     }
     index
+}
+
+/// Indexes exposed jobs by endpoint.
+pub(crate) fn index_exposed(jobs: &Table<JobId, Job>) -> Index<ExposedKey, ()> {
+    jobs.values().filter_map(ExposedKey::of).map(|key| (key, ())).collect()
+}
+
+/// A job of an endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ExposedKey {
+    pub label: EndpointLabel,
+    pub job: JobId,
+}
+
+impl ExposedKey {
+    /// None for a job that is not exposed.
+    pub(crate) fn of(job: &Job) -> Option<Self> {
+        Some(Self { label: job.exposed()?.label(), job: job.id })
+    }
 }
 
 /// The fields of a queued job that can change, so that a diff of the queue shows a change.

@@ -128,7 +128,8 @@ fn is_related(own: &AccountId, account: &AccountId) -> bool {
     own.is_within(account) || account.is_within(own)
 }
 
-fn owner_of(state: &State, job: &Job) -> Option<Principal> {
+/// The job's submitter, while it exists and sees the job.
+pub(super) fn owner_of(state: &State, job: &Job) -> Option<Principal> {
     let principal = principal_by_name(state, &UserId::new(&job.submitter).ok()?)?;
     (principal.owns(job) && principal.sees(state, job)).then_some(principal)
 }

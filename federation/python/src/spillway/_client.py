@@ -57,13 +57,15 @@ class Client:
         outputs: str | Iterable[str] = (),
         account: str | None = None,
         notify: str | Iterable[str] = (),
+        expose: str | None = None,
+        ready: str | None = None,
         inherit: Mapping[str, str] | None = None,
     ) -> Job:
         """Submits a job file or a Kubernetes file, also as a dict, or a script with its arguments.
 
         The job starts in a copy of the folder `upload`, to which the paths in `spec.inputs` refer. Submissions with
-        the same `request_id` and content create one job. `env`, `workdir`, `outputs`, `account` and `notify` are the
-        flags of `job run`. Returns a `JobArray` for an array.
+        the same `request_id` and content create one job. `env`, `workdir`, `outputs`, `account`, `notify`, `expose`
+        and `ready` are the flags of `job run`. Returns a `JobArray` for an array.
 
         A script with `#SBATCH` lines is submitted from the current directory. It inherits the variables in `inherit`,
         which defaults to `os.environ`.
@@ -74,6 +76,8 @@ class Client:
             "workdir": None if workdir is None else str(Path(workdir).absolute()),
             "outputs": [outputs] if isinstance(outputs, str) else list(outputs),
             "notify": [notify] if isinstance(notify, str) else list(notify),
+            "expose": expose,
+            "ready": ready,
             "account": account,
         }
         packing = nullcontext() if upload is None else packed(upload_entries(upload_root(upload)), self.max_upload)
@@ -117,6 +121,10 @@ class Client:
         """
         for update in Watch(self._connection, labels).updates():
             yield from map(self._job, update.jobs)
+
+    def endpoints(self) -> list[Document]:
+        """Lists the endpoints of exposed jobs, as `endpoint ls` does."""
+        return list(self._connection.json("GET", "/endpoints")["items"])
 
     def secrets(self) -> list[Document]:
         """Lists secrets as `secret ls` does, without their values."""

@@ -55,6 +55,12 @@ class Job:
         return code
 
     @property
+    def url(self) -> str | None:
+        """The address of an exposed job, while a web server publishes it."""
+        url: str | None = self.elements[0].document.get("url")
+        return url
+
+    @property
     def elements(self) -> Sequence["Job"]:
         """The jobs of an array, or this job alone."""
         return [self]

@@ -1,22 +1,19 @@
-//! The sessions that a store relays, and the limits for their streams.
+//! The sessions that a store relays.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fabric_quic::connection::Connection;
 use fabric_quic::identity::Identity;
-use fabric_quic::settings::SESSION_STREAMS_MAX;
 use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
-use specs::id::LeaseId;
+use specs::id::{LeaseId, SiteId};
 use specs::wire::method::Method;
 use specs::wire::session::{Session, SessionKind, SessionQuery};
 use tokio::sync::{OnceCell, SetOnce};
 
+use super::limits::{StreamGroup, check_limits};
 use crate::link::caller_of;
-
-/// The most streams of one user. A peer's store may have half of all streams.
-const USER_STREAMS_MAX: u32 = 512;
 
 #[derive(Default)]
 pub(super) struct RelayTable(Mutex<BTreeMap<SessionKey, TableEntry>>);
@@ -38,6 +35,8 @@ struct TableEntry {
 
 pub(super) struct RelayedSession {
     pub(super) query: SessionQuery,
+    /// The site of the caller, if that is a store.
+    peer: Option<SiteId>,
     /// Set once the leader has admitted the session. Further streams need no leader.
     pub(super) next_hop: OnceCell<NextHop>,
     revocation: SetOnce<Fault>,
@@ -72,18 +71,20 @@ impl RelayTable {
         if session.kind == SessionKind::Exec && entries.contains_key(&key) {
             return Err(Fault::new(FaultCode::Busy, "the session has a command already"));
         }
-        let is_store = matches!(connection.peer(), Identity::Store { .. });
-        let own = entries.values().filter(|it| it.session.query.caller.identity == caller.identity);
-        let own_max = if is_store { SESSION_STREAMS_MAX / 2 } else { USER_STREAMS_MAX };
-        check_limit(own, own_max, if is_store { "for one peer" } else { "for one user" })?;
-        check_limit(entries.values(), SESSION_STREAMS_MAX, "in total")?;
-        let entry = entries.entry(key.clone()).or_insert_with(|| {
+        let relayed = entries.get(&key).map(|entry| entry.session.clone()).unwrap_or_else(|| {
             let address = connection.remote_address().ip().to_string();
             let query = SessionQuery { caller, address, session: session.clone() };
-            let session =
-                RelayedSession { query, next_hop: OnceCell::new(), revocation: SetOnce::new() };
-            TableEntry { session: Arc::new(session), streams: 0 }
+            Arc::new(RelayedSession {
+                query,
+                peer: store_site(connection),
+                next_hop: OnceCell::new(),
+                revocation: SetOnce::new(),
+            })
         });
+        let open = entries.values().map(|entry| entry.session.group(entry.streams));
+        check_limits(&relayed.group(1), open)?;
+        let entry =
+            entries.entry(key.clone()).or_insert(TableEntry { session: relayed, streams: 0 });
         entry.streams += 1;
         Ok(StreamSlot { table: self, key, session: entry.session.clone() })
     }
@@ -97,6 +98,17 @@ impl RelayTable {
 }
 
 impl RelayedSession {
+    fn group(&self, streams: u32) -> StreamGroup<'_> {
+        let session = &self.query.session;
+        StreamGroup {
+            caller: &self.query.caller.identity,
+            peer: self.peer.as_ref(),
+            tenant: session.tenant.as_ref().filter(|_| session.kind == SessionKind::Serve),
+            is_admitted: self.next_hop.initialized(),
+            streams,
+        }
+    }
+
     /// Closes the session's streams. The first reason counts.
     pub(super) fn revoke(&self, reason: Fault) {
         let _ = self.revocation.set(reason);
@@ -118,14 +130,7 @@ impl Drop for StreamSlot<'_> {
     }
 }
 
-fn check_limit<'a>(
-    entries: impl Iterator<Item = &'a TableEntry>,
-    max: u32,
-    scope: &str,
-) -> Result<(), Fault> {
-    if entries.map(|entry| entry.streams).sum::<u32>() < max {
-        return Ok(());
-    }
-    let message = format!("a store relays at most {max} commands and connections {scope}");
-    Err(Fault::new(FaultCode::Unplaceable, message).with_hint("close some, and try again"))
+fn store_site(connection: &Connection) -> Option<SiteId> {
+    let Identity::Store { site, .. } = connection.peer() else { return None };
+    Some(site.clone())
 }

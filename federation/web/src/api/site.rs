@@ -190,6 +190,11 @@ pub(crate) async fn loans(request: &mut ApiRequest) -> ApiResult<Response> {
     Ok(response::list(&views.loans, Some(views.revision)))
 }
 
+pub(crate) async fn endpoints(request: &mut ApiRequest) -> ApiResult<Response> {
+    let views = request.session.client.call(rpc::ExposedList, &Empty {}).await?;
+    Ok(response::list(&views.endpoints, None))
+}
+
 pub(crate) async fn data_sets(request: &mut ApiRequest) -> ApiResult<Response> {
     let views = federation_client::data_sets::list(&mut request.session.client).await?;
     Ok(response::list(&views.sets, Some(views.revision)))

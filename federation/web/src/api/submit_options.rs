@@ -10,7 +10,7 @@ use serde::Deserialize;
 use specs::job::JobSpec;
 use specs::job::buckets::is_url;
 use specs::job::files::normalize;
-use specs::jobfile::{self, JobFileError, OneOrMany, RawInput, RawJobFile, RawOutputs};
+use specs::jobfile::{self, JobFileError, OneOrMany, RawExpose, RawInput, RawJobFile, RawOutputs};
 
 use crate::error::{ApiError, ApiResult};
 
@@ -32,6 +32,10 @@ pub(crate) struct SubmitOptions {
     account: Option<String>,
     /// The events at which the caller gets a message, as `--notify`.
     notify: Vec<String>,
+    /// The name of the endpoint that the job serves, as `--expose`.
+    expose: Option<String>,
+    /// The path that shows whether its server is ready, as `--ready`.
+    ready: Option<String>,
     caller: ScriptCaller,
     /// The caller's time zone in seconds east of UTC, for `#SBATCH --begin`.
     utc_offset_seconds: i32,
@@ -89,6 +93,8 @@ impl ClientSettings for RequestSettings {
         if !notify.is_empty() {
             file.spec.notify = Some(OneOrMany::Many(notify.clone()));
         }
+        let SubmitOptions { expose, ready, .. } = &self.options;
+        RawExpose::set(&mut file.spec.expose, expose.as_deref(), ready.as_deref());
         confine_inputs(&mut file, self.has_archive)?;
         JobSpec::try_from(file)
     }
@@ -132,6 +138,8 @@ impl Overrides for RequestSettings {
             "spec.run.workdir" if workdir.is_some() => "workdir",
             "spec.outputs" if !outputs.is_empty() => "outputs",
             "spec.account" if account.is_some() => "account",
+            "spec.expose.name" if self.options.expose.is_some() => "expose",
+            "spec.expose.ready" if self.options.ready.is_some() => "ready",
             "spec.notify" if !notify.is_empty() => "notify",
             _ => return None,
         };

@@ -5,6 +5,7 @@ use axum::http::Method;
 use axum::response::Response;
 use federation_client::documents::api_token::{ApiTokenDocument, NewApiTokenDocument};
 use federation_client::documents::capacity::CapacityDocument;
+use federation_client::documents::exposed::ExposedEndpointDocument;
 use federation_client::documents::gpu::GpuDocument;
 use federation_client::documents::history::HistoryDocument;
 use federation_client::documents::job::{JobDocument, JobListDocument};
@@ -412,6 +413,16 @@ pub(crate) static ROUTES: &[Route] = &[
         body: RouteBody::None,
         answer: RouteAnswer::List("PushedDataSetList", schema::<PushedSetDocument>),
         handler: |request| Box::pin(site::data_sets(request)),
+    },
+    Route {
+        id: "listEndpoints",
+        method: Method::GET,
+        path: "/endpoints",
+        summary: "List the endpoints of exposed jobs, as `endpoint ls`",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("ExposedEndpointList", schema::<ExposedEndpointDocument>),
+        handler: |request| Box::pin(site::endpoints(request)),
     },
     Route {
         id: "listSecrets",

@@ -48,6 +48,7 @@ impl JobSubmitted {
             remark: String::new(),
             script_number: 0,
             highest_cost: None,
+            url: String::new(),
         }
     }
 }
@@ -81,6 +82,8 @@ crate::message! {
         700 => script_number: u64,
         /// Absent without a time limit, and if neither a price nor a budget applies.
         1540 => highest_cost: Option<HighestCost>,
+        /// As [`JobView::url`].
+        1700 => url: String,
     }
 
     /// One of many submissions on a lane.
@@ -247,6 +250,8 @@ crate::message! {
         62 => session_obstacle: String,
         /// How long its running tasks have made no progress. Absent if that is unknown.
         210 => silence: Option<Millis>,
+        /// The address of an exposed job. Empty unless a gateway has announced itself.
+        1700 => url: String,
     }
 
     pub struct JobLogs {

@@ -161,8 +161,11 @@ pub(super) fn has_no_attribute(spec: &JobSpec, attribute: &str) -> Reason {
     let name = attribute.split('=').next().unwrap_or_default();
     if let Some(feature) = JobFeature::of_attribute(name) {
         // A refused submission shows no remedy for a single site.
-        let upgrade =
-            if feature == JobFeature::Interactive { " before its agent is upgraded" } else { "" };
+        let upgrade = if matches!(feature, JobFeature::Interactive | JobFeature::Expose) {
+            " before its agent is upgraded"
+        } else {
+            ""
+        };
         return Reason::new(
             format!("no node supports {}{upgrade}", feature.field()),
             remedy(feature),

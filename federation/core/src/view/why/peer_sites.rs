@@ -232,9 +232,9 @@ fn no_aliases(state: &State, leader: &Leader, peer: &Peer) -> Option<Reason> {
     })
 }
 
-/// The job is interactive, and its submitter could not reach it at the peer.
+/// The job is interactive or exposed, and no session could reach it at the peer.
 fn no_sessions(leader: &Leader, spec: &JobSpec, peer: &Peer) -> Option<Reason> {
-    let status = leader.host_status(&peer.site).filter(|_| spec.launch.is_interactive)?;
+    let status = leader.host_status(&peer.site).filter(|_| spec.needs_sessions())?;
     if let Some(fault) = &status.session_obstacle {
         return Some(Reason::new(fault.message.clone(), fault.hint.clone()));
     }

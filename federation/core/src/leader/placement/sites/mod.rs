@@ -351,8 +351,7 @@ impl<'a> Sites<'a> {
             && (spec.files.is_none() || status.has_store)
             && (spec.container.is_none() || status.runs_images)
             && (!self.state.isolation().withholds_names || status.records_aliases)
-            && (!spec.launch.is_interactive
-                || (status.has_store && status.session_obstacle.is_none()))
+            && (!spec.needs_sessions() || (status.has_store && status.session_obstacle.is_none()))
     }
 
     fn add_candidates(

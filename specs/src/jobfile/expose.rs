@@ -1,0 +1,61 @@
+//! `spec.expose`, and the defaults that it changes.
+
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+
+use serde::Deserialize;
+
+use super::error::{JobFileError, Path};
+use super::value::named;
+use crate::job::expose::ExposeSpec;
+use crate::job::{JobClass, JobSpec, bit_of};
+use crate::wire::agent::Cause;
+
+/// The endpoint that the job serves.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct RawExpose {
+    /// 1 to 63 of a-z, 0-9 and '-'. Jobs of one account with the same name are replicas.
+    pub name: String,
+    /// A path that succeeds once the server can take requests, such as `/health`; if absent, it is
+    /// ready once it listens.
+    pub ready: Option<String>,
+    /// True for a notebook, whose address belongs to its submitter.
+    pub personal: Option<bool>,
+}
+
+impl RawExpose {
+    /// Applies `--expose` and `--ready` to the field of a job file.
+    pub fn set(field: &mut Option<Self>, name: Option<&str>, ready: Option<&str>) {
+        if let Some(name) = name {
+            field.get_or_insert_default().name = name.to_string();
+        }
+        if let Some(ready) = ready {
+            field.get_or_insert_default().ready = Some(ready.to_string());
+        }
+    }
+
+    /// By default, a server accepts recalls, and is started again after a crash.
+    pub(super) fn add_to(self, spec: &mut JobSpec, has_class: bool) -> Result<(), JobFileError> {
+        if self.name.is_empty() && self.ready.is_some() {
+            return Err(JobFileError::new(Path::of("spec.expose.ready"), "the job is not exposed")
+                .with_hint("name its endpoint with --expose or `spec.expose.name`"));
+        }
+        let expose = ExposeSpec {
+            name: named(&Path::of("spec.expose.name"), &self.name)?,
+            ready: self.ready.unwrap_or_default(),
+            is_personal: self.personal.unwrap_or_default(),
+        };
+        if !has_class {
+            spec.class = JobClass::Service;
+            spec.preemptible.get_or_insert(true);
+        }
+        if spec.retry_on == 0 && !expose.is_personal {
+            spec.retry_on = bit_of(Cause::Exit) | bit_of(Cause::Node) | bit_of(Cause::Lease);
+        }
+        spec.expose = Some(Box::new(expose));
+        spec.require_features();
+        Ok(())
+    }
+}
