@@ -36,6 +36,7 @@ use std::sync::Arc;
 use federation_core::{AddPeer, Command, PeerRecord, RecallGrant};
 use specs::codec::{Blob, Message};
 use specs::id::{CallId, JobId, JobName, RequestId, SiteId};
+use specs::job::expose::ExposeSpec;
 use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
 use specs::unit::{GpuCount, Millis};
 use specs::version::ClusterVersion;
@@ -236,12 +237,22 @@ impl World {
         if !self.knobs.has_elastic_jobs || self.rng_recalls.chance(400) {
             self.schedule_lending();
         }
+        self.draw_expose(site, &mut spec);
         if self.draw_files(site, &mut spec) {
             self.submit_spec(site, Arc::new(spec));
         }
         if self.knobs.accounts.is_some_and(|it| it.is_nervous) {
             let soon = self.rng_queue.skewed(1, 400);
             self.schedule_in(soon, Event::Operate { site, operation: Operation::Quota });
+        }
+    }
+
+    fn draw_expose(&mut self, site: usize, spec: &mut JobSpec) {
+        let version = self.sites[site].log.latest().version;
+        if version >= ClusterVersion::ENDPOINTS && self.rng_work.chance(250) {
+            let name = self.rng_work.pick(&["chat", "embed"]).parse().expect("the name is valid");
+            spec.expose = Some(Box::new(ExposeSpec::named(name)));
+            spec.require_features();
         }
     }
 

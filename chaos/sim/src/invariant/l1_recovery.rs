@@ -255,6 +255,7 @@ pub(super) fn could_run_at(
     let is_open = host == home
         || (is_peer(world, home, host)
             && carries(world, [home, host], spec)
+            && (spec.expose.is_none() || super::endpoints::can_serve_guests(world, host))
             && lends(state, &world.sites[home].name, spec, class));
     is_open
         && holds(state, spec, class, host == home)

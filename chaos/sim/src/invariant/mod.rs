@@ -12,6 +12,7 @@ pub(crate) mod data;
 mod dependencies;
 mod elastic_growth;
 pub(crate) mod elastic_sizes;
+mod endpoints;
 pub(crate) mod engines;
 mod enrolment;
 mod evictions;

@@ -14,7 +14,7 @@ use crate::world::{NodeRef, World};
 pub(crate) fn on_launch(world: &World, at: NodeRef, known: &KnownAttempt) -> BrokenProperties {
     let state = world.sites[at.site].log.latest();
     let user: UserId = "admin".parse().expect("the name is valid");
-    let mut broken = Vec::new();
+    let mut broken = super::endpoints::on_launch(world, at.site, known.job);
     for epoch in (1..=known.epoch.0).map(Epoch) {
         let session = Session {
             id: SessionId(0),

@@ -24,12 +24,16 @@ impl World {
     /// Some of the first site's peers keep the previous version. All wall clocks agree.
     pub(crate) fn enable_billing(&mut self, seed: u64) {
         let mut rng = Rng::of(seed, "billing");
+        let mut upgrades = Rng::of(seed, "endpoints");
         for site in 0..self.sites.len() {
             raise_to(self, site, ClusterVersion::KEY_ROTATION);
             if site > 0 && rng.chance(150) {
                 continue;
             }
             raise_to(self, site, ClusterVersion::BILLING);
+            if upgrades.chance(600) {
+                raise_to(self, site, ClusterVersion::ENDPOINTS);
+            }
             let change = BudgetChange {
                 gpu_micros: Some(rng.skewed(10, 300) * GPU_SECOND),
                 is_monthly: Some(false),

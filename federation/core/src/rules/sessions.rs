@@ -41,7 +41,7 @@ pub fn check_session_user(principal: &Principal, job: &Job) -> Result<(), Fault>
 #[must_use]
 pub fn is_web_gateway(state: &State, principal: &Principal) -> bool {
     principal.role == UserRole::Gateway
-        && state.users.get(&principal.user).is_some_and(|user| user.sends.is_none())
+        && state.users.get(&principal.user).and_then(|user| user.sends).is_none()
 }
 
 /// True if the principal may send requests to the job. A user needs the right to forward its ports.

@@ -4,6 +4,7 @@
 mod api_tokens;
 mod audit;
 mod expired_tokens;
+mod exposed_jobs;
 mod lab;
 mod leavers;
 mod names;
