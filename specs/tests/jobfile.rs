@@ -19,6 +19,7 @@ use specs::version::ClusterVersion;
 mod buckets;
 mod edited;
 mod elastic;
+mod expose;
 mod files;
 mod isolation;
 

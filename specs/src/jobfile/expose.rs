@@ -51,7 +51,7 @@ impl RawExpose {
             spec.class = JobClass::Service;
             spec.preemptible.get_or_insert(true);
         }
-        if spec.retry_on == 0 && !expose.is_personal {
+        if spec.retry_on == 0 && spec.class == JobClass::Service && !expose.is_personal {
             spec.retry_on = bit_of(Cause::Exit) | bit_of(Cause::Node) | bit_of(Cause::Lease);
         }
         spec.expose = Some(Box::new(expose));

@@ -95,8 +95,8 @@ pub struct RawSpec {
     #[cfg_attr(test, schemars(extend("enum" = ["private", "host"])))]
     pub network: Option<String>,
     /// Publishes the HTTP server on `$MASTER_PORT` of the first task through `federation web`.
-    /// Without `class`, the job is then a preemptible `service`. Without `retry.on`, it is also
-    /// retried after `exit`.
+    /// Without `class`, the job is then a preemptible `service`. Without `retry.on`, an exposed
+    /// `service` is also retried after `exit`.
     pub expose: Option<super::expose::RawExpose>,
     /// Secrets from `federation secret set`, which the tasks get as variables or files.
     #[serde(default)]
