@@ -15,6 +15,7 @@ mod feature;
 pub mod files;
 pub mod host_list;
 pub mod image;
+pub mod notebook;
 pub mod notify;
 pub mod output_files;
 pub mod packed;

@@ -33,6 +33,7 @@ mod measures;
 mod network;
 mod network_checks;
 mod nodes;
+mod notebooks;
 mod notifications;
 mod output;
 mod page;
@@ -144,6 +145,7 @@ const SOURCES: &[&str] = &[
     "wire/script_jobs",
     "wire/secret",
     "wire/endpoint",
+    "wire/notebook",
     "wire/session",
     "wire/store",
 ];

@@ -269,13 +269,25 @@ impl Directory {
         Ok(rustix::fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    pub(crate) fn read_link(&self, path: &[u8]) -> io::Result<Vec<u8>> {
+    /// Removes a file, a link or an empty directory.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    pub fn remove(&self, path: &[u8], kind: EntryKind) -> io::Result<()> {
+        let flags =
+            if kind == EntryKind::Directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        Ok(rustix::fs::unlinkat(self.open_parent(path)?, os(path::name(path)), flags)?)
+    }
+
+    /// # Errors
+    /// Also if it is not a link.
+    pub fn read_link(&self, path: &[u8]) -> io::Result<Vec<u8>> {
         let parent = self.open_parent(path)?;
         Ok(rustix::fs::readlinkat(parent, os(path::name(path)), Vec::new())?.into_bytes())
     }
 
     pub(crate) fn remove_file(&self, path: &[u8]) -> io::Result<()> {
-        Ok(rustix::fs::unlinkat(self.open_parent(path)?, os(path::name(path)), AtFlags::empty())?)
+        self.remove(path, EntryKind::File)
     }
 
     /// Both paths are in one directory.

@@ -204,6 +204,8 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::SettleBatch(it) => metering::batches::settle(state, fx, it),
         Command::CloseMonths(it) => metering::closes::store(state, fx, it),
         Command::RecoverUsage(it) => metering::fetched::store(state, fx, it),
+        Command::SetNotebooks(it) => files::notebooks::set(state, it),
+        Command::DeleteNotebook(it) => files::notebooks::delete(state, it.job),
         Command::DeleteRecovered(it) => files::folders::delete_recovered(state, it),
         Command::SetPrices(it) => metering::prices::set(state, fx, it),
         Command::EnterCredit(it) => metering::credits::enter(state, fx, it),

@@ -907,6 +907,8 @@ specs::choice! {
         730 => RequeueJob(RequeueJob),
         1101 => GrowJob(GrowJob),
         230 => SetRepairPolicy(SetRepairPolicy),
+        1790 => SetNotebooks(specs::wire::notebook::NotebookSettingsChange),
+        1791 => DeleteNotebook(specs::wire::notebook::NotebookRemoval),
         1160 => SetNetworkChecks(SetNetworkChecks),
         1161 => RecordNetworkCheck(RecordNetworkCheck),
         1162 => RecordPortFault(RecordPortFault),

@@ -127,6 +127,7 @@ pub use rules::files::inputs::{
 };
 pub use rules::files::logs::{check_keeps_output, log_status};
 pub use rules::files::mounts::resolve_mounts;
+pub use rules::files::notebooks::{check_notebook_access, notebook_sources};
 pub use rules::files::space::{SpaceShortage, WriteKind, evictable_bytes, select_evictions};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
@@ -206,6 +207,7 @@ pub use view::job_cost::{CostPreview, check_hard_budget, cost_preview};
 pub use view::job_overview::{JobSelection, SelectedAdmission, select_jobs};
 pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
 pub use view::logs::StoredStream;
+pub use view::notebooks::notebook_views;
 pub use view::notifications::{low_budget, notify_remark, sender_channel, watched_job};
 pub use view::prices::{visible_credits, visible_prices};
 pub use view::progress::{JobEvent, JobProgress};

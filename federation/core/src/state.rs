@@ -57,6 +57,7 @@ use specs::version::ClusterVersion;
 use specs::wire::bucket::BucketTaskId;
 use specs::wire::client::BucketEndpoint;
 use specs::wire::client::SsoSettings;
+use specs::wire::notebook::NotebookSettings;
 use specs::wire::revocation::{HeldList, RevocationEntry};
 
 use access::{AccessHead, KeyHolder, KeyRecord, User};
@@ -237,6 +238,8 @@ specs::message! {
         232 => uses_fencing: bool,
         /// The smallest gang whose network is checked; zero for none. Absent for the default.
         1160 => network_check_nodes: Option<u32>,
+        /// Absent for the defaults. It is shared, because the state is cloned for every request.
+        1790 => notebook_settings: Option<Arc<NotebookSettings>>,
         /// Invariant: present if a node has an incident.
         1220 => failure_review: Option<maintenance::FailureReview>,
         /// Empty below [`ClusterVersion::COPIES`], like the next field.
@@ -448,6 +451,7 @@ impl Default for State {
             repairs_preempt_equal_priority: false,
             uses_fencing: false,
             network_check_nodes: None,
+            notebook_settings: None,
             failure_review: None,
             #[cfg(feature = "next")]
             notes: 0,

@@ -18,6 +18,7 @@ pub(crate) mod job_overview;
 pub(crate) mod lending;
 pub(crate) mod logs;
 mod next_step;
+pub(crate) mod notebooks;
 pub(crate) mod notifications;
 pub(crate) mod outage;
 pub(crate) mod prices;

@@ -53,6 +53,9 @@ impl ExposeSpec {
             let reason = "a personal endpoint has no replicas".into();
             return Err(JobSpecError { path: "spec.array.count", reason });
         }
+        if self.is_personal {
+            spec.check_notebook()?;
+        }
         let path = "spec.expose.ready";
         if self.ready.len() > READY_BYTES_MAX {
             let reason = format!("longer than {READY_BYTES_MAX} bytes");

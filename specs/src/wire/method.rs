@@ -413,6 +413,14 @@ methods! {
         Client PassOn Reads Leader 4_096 10_000 BILLING;
     1612 NotifyBudgets "notify.budgets" (LowBudgetsQuery -> LowBudgets)
         Client PassOn Reads Leader 4_096 10_000 BILLING;
+    // Notebooks. `wire::notebook`.
+    1790 NotebookList "notebook.list" (Empty -> NotebookViews)
+        Client Read Reads Leader 4_096 10_000 ENDPOINTS;
+    1791 NotebookRemove "notebook.remove" (NotebookRemoval -> Empty)
+        Client ManageJobs Changes Leader 4_096 10_000 ENDPOINTS;
+    1792 NotebookSet "notebook.set" (NotebookSettingsChange -> NotebookSettings)
+        Client Operate Changes Leader 65_536 10_000 ENDPOINTS;
+
     // Exposed jobs. `wire::endpoint`.
     1700 JobServe "job.serve" (JobTask -> SessionStores)
         Client Identify Reads Leader 4_096 10_000 ENDPOINTS;

@@ -7,6 +7,9 @@ use crate::wire::bucket::BucketTaskId;
 use crate::wire::endpoint::{AppsAddress, EndpointQuery, EndpointReplicas, EndpointViews};
 use crate::wire::failure::ClearNodeFailures;
 use crate::wire::method::{Method, Rpc, for_each_method, rpc};
+use crate::wire::notebook::{
+    NotebookRemoval, NotebookSettings, NotebookSettingsChange, NotebookViews,
+};
 use crate::wire::parts::StoreAddress;
 use crate::wire::revocation::HeldList;
 use crate::wire::{

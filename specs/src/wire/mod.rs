@@ -17,6 +17,7 @@ pub mod method;
 mod method_types;
 pub mod network_check;
 pub mod node;
+pub mod notebook;
 pub mod notification;
 pub mod output;
 pub mod parts;

@@ -42,6 +42,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(engines::all());
     all.extend(super::failures::all());
     all.extend(super::sessions::all());
+    all.extend(super::notebooks::all());
     all.extend(super::script_jobs::all());
     all.extend(super::usage::all());
     all.extend(super::backups::all());

@@ -385,6 +385,8 @@ impl World {
             | Command::CloseMonths(_)
             | Command::RecoverUsage(_)
             | Command::DeleteRecovered(_)
+            | Command::SetNotebooks(_)
+            | Command::DeleteNotebook(_)
             | Command::SetBudget(_)
             | Command::CountAllocations(_)
             | Command::CountReservations(_)

@@ -14,7 +14,7 @@ use specs::wire::method::{Method, Rpc, rpc};
 use super::{
     agent, api_tokens, audit, authority, backup, buckets, burn_in, cached_copies, controller,
     credentials, data_sets, enrol, events, exposed, files, invitation, job, job_check, job_status,
-    lending, listing, login, logs, maintenance, network_check, notifications, output,
+    lending, listing, login, logs, maintenance, network_check, notebooks, notifications, output,
     output_copies, overview, peer, peer_probe, prices, quota, recovered, renew, reserve, restart,
     script_change, script_list, sessions, settings, signals, site, sso, store_requests, stores,
     submit, upgrade, usage, user,
@@ -164,6 +164,9 @@ pub(super) async fn dispatch(
         EndpointList(Empty {}) => buckets::list_endpoints(shared, request).await,
         ImportStart(body) => buckets::start_import(shared, request, body).await,
         ImportShow(body) => buckets::show_import(shared, request, body).await,
+        NotebookList(Empty {}) => notebooks::list(shared, request).await,
+        NotebookRemove(body) => notebooks::remove(shared, request, body).await,
+        NotebookSet(body) => notebooks::set(shared, request, body).await,
         FilesRemove(body) => files::remove(shared, request, body).await,
         LendSet(body) => lending::set_rule(shared, request, body).await,
         LoanRecall(body) => lending::recall(shared, request, body).await,

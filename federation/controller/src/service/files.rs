@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use federation_core::{
     Command, DeleteJobFiles, Job, PackedSpec, RequestSnapshots, State, account_of, check_buckets,
-    check_home, imported_folders, inherit_residency, job_files_view, upload_placement,
+    check_home, check_notebook_access, imported_folders, inherit_residency, job_files_view,
+    notebook_sources, upload_placement,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, RequestId};
@@ -67,10 +68,33 @@ pub(super) async fn resolve_inputs(
             check_continued(state, &found.job, &files, resolved)?;
         }
     }
+    if resolved.is_notebook() {
+        inherit_from_folder(shared, request, state, resolved).await?;
+    }
     resolved.files = Some(files);
     check_store_started(shared, state)?;
     check_home(state, resolved)?;
     Ok(spec)
+}
+
+/// Adds the restrictions of the jobs that have written a notebook's folder.
+async fn inherit_from_folder(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    spec: &mut JobSpec,
+) -> Result<(), Fault> {
+    let sources = notebook_sources(state, &PackedSpec::from(&*spec), &request.user());
+    for source in sources {
+        for found in lookup::find(shared, request, state, &source.to_string()).await? {
+            if !inherit_residency(state, &found.job.spec(), spec) {
+                let message = "data residency forbids the notebook's folder at each of its sites";
+                return Err(Fault::new(FaultCode::Unplaceable, message)
+                    .with_hint("a notebook inherits the restrictions of its earlier starts"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The names in a repeated request may refer to other jobs by now.
@@ -85,7 +109,12 @@ fn as_resolved_before(spec: &JobSpec, job: &Job) -> Arc<JobSpec> {
     for (mount, before) in spec.files.iter_mut().flat_map(|it| &mut it.data).zip(mounts) {
         mount.version.clone_from(&before.version);
     }
-    if spec.files.as_ref().is_some_and(|it| !it.job_inputs.is_empty() || !it.continues.is_empty()) {
+    if spec.is_notebook()
+        || spec
+            .files
+            .as_ref()
+            .is_some_and(|it| !it.job_inputs.is_empty() || !it.continues.is_empty())
+    {
         spec.placement = known.placement.clone();
         spec.data.clone_from(&known.data);
     }
@@ -221,6 +250,11 @@ pub(crate) async fn list(
             let reruns = ElementReruns::find(shared, request, &state, &query.text, &found).await?;
             for view in &mut page.jobs {
                 view.rerun = reruns.of(view.job).filter(|it| it.has_succeeded()).map(|it| it.id);
+                if let Err(fault) = check_notebook_access(&state, request.principal()?, view.job) {
+                    view.checkpoints.clear();
+                    view.last_discard = None;
+                    view.checkpoint_note = fault.message;
+                }
             }
             check_unchanged(shared, request)?;
             return Ok(page);

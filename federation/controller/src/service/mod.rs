@@ -58,6 +58,7 @@ mod lookup;
 mod maintenance;
 mod network_check;
 mod node_proofs;
+mod notebooks;
 mod notifications;
 pub(crate) mod output;
 pub(crate) mod output_copies;

@@ -17,16 +17,17 @@ const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.c
     gpu.list health-limits.show site.list site.show grant.list loan.list capacity.show \
     controller.list controller.status upgrade.status quota.list reservation.list registry.list \
     secret.list data.list endpoint.list api-token.create api-token.list api-token.revoke \
+    notebook.list \
     store.list files.list event.list job.overview site.overview node.show history.show \
     sso.sign-out usage.report script.list script.site price.list credit.list exposed.list job.history";
 const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.status usage.statement \
     authority.status";
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
     secret.set secret.remove script.change data.prepare data.commit data.change data.delete \
-    import.start import.show files.export \
+    import.start import.show files.export notebook.remove \
     upload.prepare files.snapshot files.remove job.exec job.port-forward job.restart";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
-    node.clear-failures \
+    node.clear-failures notebook.set \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \
     quota.remove account.remove signals.set weights.set data.set data.remove reservation.make \
     reservation.end site.pause loan.recall node.check-network price.set credit.enter";

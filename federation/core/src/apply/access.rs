@@ -26,6 +26,7 @@ use specs::wire::permission::Permission;
 
 use crate::command::{AdmitJobs, Audited, Command};
 use crate::rules::access::{Principal, authenticate};
+use crate::rules::files::notebooks::check_notebook_access;
 use crate::rules::job_calls::principal_of_attempt;
 use crate::rules::pushed_sets::check_owner;
 use crate::rules::reservation::check_extension;
@@ -110,6 +111,10 @@ fn check_scope(
         return Err(Fault::new(FaultCode::NotFound, message));
     }
     check_jobs(state, principal, changed_jobs(command))?;
+    if matches!(command, Command::DeleteJobFiles(_) | Command::DeleteNotebook(_)) {
+        let mut jobs = changed_jobs(command).iter();
+        return jobs.try_for_each(|job| check_notebook_access(state, principal, *job));
+    }
     if let Command::SetTimeLimit(it) = command
         && !principal.role.includes(UserRole::Operator)
     {
@@ -154,6 +159,8 @@ fn changed_jobs(command: &Command) -> &[JobId] {
     } else if let Command::HoldJobs(it) = command {
         &it.jobs
     } else if let Command::SignalJob(it) = command {
+        core::slice::from_ref(&it.job)
+    } else if let Command::DeleteNotebook(it) = command {
         core::slice::from_ref(&it.job)
     } else if let Command::DeleteRecovered(it) = command {
         core::slice::from_ref(&it.job)

@@ -53,7 +53,11 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     let files = command.spec.files();
     if let Some(files) = &files {
         let account = account.unwrap_or_else(|| account_of(&command.submitter));
-        if let Err(fault) = rules::files::inputs::check_admission(state, files, &account) {
+        let checked =
+            rules::files::notebooks::check_admission(state, &command.spec, &command.submitter);
+        if let Err(fault) =
+            checked.and(rules::files::inputs::check_admission(state, files, &account))
+        {
             return Reply::Refused(fault);
         }
     }

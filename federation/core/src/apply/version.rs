@@ -207,6 +207,7 @@ impl Command {
             | Self::SetSpentBudgets(_) => ClusterVersion::USAGE,
             Self::MarkBudget(_) => ClusterVersion::BILLING,
             Self::CloseMonths(_) => ClusterVersion::BILLING,
+            Self::SetNotebooks(_) | Self::DeleteNotebook(_) => ClusterVersion::ENDPOINTS,
             Self::RecoverUsage(_) | Self::DeleteRecovered(_) => ClusterVersion::COPIES,
             Self::RecordRefusals(_)
             | Self::AddUser(_)

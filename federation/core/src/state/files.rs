@@ -5,7 +5,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::id::{AccountId, Epoch, JobId, KeyId, NodeId, Revision, StoreId};
+use specs::id::{AccountId, Epoch, ExposedName, JobId, KeyId, NodeId, Revision, StoreId, UserId};
 use specs::job::files::{Digest, FolderId};
 use specs::unit::Timestamp;
 use specs::wire::client::{DiscardedCheckpoint, StoreOwner};
@@ -124,6 +124,26 @@ specs::message! {
         1050 => has_failed: bool,
         /// The number of nodes of the attempt whose end counts. Present only for an elastic job.
         1140 => result_nodes: Option<u32>,
+        /// Present for a start of a notebook. Absent below `ClusterVersion::ENDPOINTS`.
+        1790 => notebook: Option<Box<NotebookStart>>,
+    }
+
+    /// The identity of a notebook and of its folder.
+    #[derive(PartialOrd, Ord)]
+    pub struct NotebookKey {
+        1 => user: UserId,
+        /// The revision at which that user was added.
+        2 => user_created: Revision,
+        3 => account: AccountId,
+        4 => name: ExposedName,
+    }
+
+    pub struct NotebookStart {
+        1 => key: NotebookKey,
+        /// Higher than that of each earlier start that has a record.
+        2 => number: u64,
+        /// Its last save arrived after a later start had begun without it.
+        3 => is_late: bool,
     }
 
     /// A checkpoint that was the job's newest when its last copy was lost.
@@ -175,6 +195,7 @@ impl JobFiles {
             earlier: None,
             continues: None,
             lost: None,
+            notebook: None,
         }
     }
 

@@ -14,6 +14,7 @@ mod guests;
 pub(crate) mod lab;
 mod late_results;
 mod logs;
+mod notebooks;
 mod prefetch;
 mod purge;
 mod recovered;

@@ -18,6 +18,7 @@ mod copy;
 pub(crate) mod download;
 mod history;
 mod mappings;
+mod notebook_folder;
 mod outbox;
 mod own_shard;
 mod prefetch;

@@ -157,6 +157,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         | Command::HoldJobs(_)
         | Command::SignalJob(_)
         | Command::DeleteRecovered(_)
+        | Command::DeleteNotebook(_)
         | Command::RequestSnapshots(_) => {
             return jobs(super::changed_jobs(command));
         }
@@ -599,6 +600,11 @@ impl AuditAttributes {
             self.set("repair_preemption", state.repairs_preempt_equal_priority);
         }
         self.set_some("network_check_nodes", state.network_check_nodes);
+        if let Some(notebooks) = &state.notebook_settings {
+            self.set_list("notebook_images", &notebooks.images);
+            self.set("notebook_command", &notebooks.command);
+            self.set("notebook_idle_limit_ms", notebooks.idle_limit);
+        }
         self.set_some("token_ttl_max_ms", state.access.token_ttl_max);
         for rule in &site.lend {
             let peer = rule.to.as_ref().map_or("all", SiteId::as_str);

@@ -15,6 +15,7 @@ use crate::command::{
     DeleteJobFiles, DeleteRecovered, EvictFolders, LoseFolders, Reply, SetStorageLimit,
 };
 use crate::rules::files::inputs::{Readiness, readiness};
+use crate::rules::files::notebooks;
 use crate::rules::files::parts::{folder_of, id_of};
 use crate::rules::files::recovered::{is_of_revoked_account, is_only_recovered};
 use crate::rules::files::space::{FoldersInUse, RESULT_KEPT};
@@ -149,10 +150,24 @@ pub(crate) fn recheck_inputs(state: &mut State) {
 
 /// Takes a queued job out of the queue unless its inputs are at home. The leader ends the wait.
 pub(super) fn await_inputs(state: &mut State, id: JobId) {
+    pass_on_notebook(state, id);
     let Some(job) = state.jobs.get(&id).filter(|job| job.is_queued()) else { return };
     let is_ready = readiness(state, job) == Readiness::Ready;
     if !is_ready && !state.file_waits.contains(&id) {
         block(state, id, FileWait { kind: FileWaitKind::Inputs, epoch: Epoch(0) });
+    }
+}
+
+/// Lets a notebook's job continue the one that has the folder, or that has lost it.
+pub(super) fn pass_on_notebook(state: &mut State, id: JobId) {
+    if state.jobs.get(&id).is_none_or(Job::has_ended) || notebooks::start_of(state, id).is_none() {
+        return;
+    }
+    let jobs = notebooks::series_of(state, id);
+    let lost = jobs.iter().rfind(|job| job.record.lost.is_some()).copied();
+    let source = notebooks::holder(&jobs).or(lost).map(|job| job.id);
+    if let Some(record) = state.agreed.job_files.get_mut(&id) {
+        record.continues = source.filter(|source| *source != id);
     }
 }
 
@@ -196,6 +211,10 @@ pub(crate) fn delete_of_jobs(state: &mut State, command: &DeleteJobFiles) -> Rep
         let fault = Fault::new(FaultCode::Conflict, message);
         return Reply::Refused(fault.with_hint("wait for that job, or cancel it"));
     }
+    if let Err(fault) = command.jobs.iter().try_for_each(|it| notebooks::check_deletion(state, *it))
+    {
+        return Reply::Refused(fault);
+    }
     for job in &command.jobs {
         delete_of_job(state, *job);
         logs::delete_of_job(state, *job);
@@ -206,7 +225,7 @@ pub(crate) fn delete_of_jobs(state: &mut State, command: &DeleteJobFiles) -> Rep
     Reply::Done
 }
 
-fn delete_of_job(state: &mut State, job: JobId) {
+pub(super) fn delete_of_job(state: &mut State, job: JobId) {
     let Some(record) = state.agreed.job_files.get_mut(&job) else { return };
     let empty = JobFiles::new(record.account.clone(), record.nodes);
     *record = JobFiles { result_epoch: record.result_epoch, is_deleted: true, ..empty };

@@ -4,6 +4,7 @@ pub(super) mod copies;
 mod earlier_outputs;
 pub(super) mod folders;
 pub(super) mod logs;
+pub(super) mod notebooks;
 pub(super) mod parts;
 mod recovered;
 pub(super) mod stores;

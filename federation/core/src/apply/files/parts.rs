@@ -9,7 +9,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::DiscardedCheckpoint;
 use specs::wire::parts::{Part, PartKind};
 
-use super::{copies, earlier_outputs, folders, logs, waits};
+use super::{copies, earlier_outputs, folders, logs, notebooks, waits};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
 use crate::rules::files::copies::wanted_copies;
@@ -65,6 +65,9 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
         add_part(state, &Part { is_unchanged, ..part.clone() });
         if may_have_garbage(state, part, parts_before) {
             folders::collect_garbage(state, part.job);
+        }
+        if part.kind == PartKind::Checkpoint {
+            notebooks::handle_save(state, part.job, *at);
         }
         waits::handle_part(state, fx, part.job);
         earlier_outputs::protect(state, part.job, *at);

@@ -18,8 +18,8 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 use specs::wire::parts::StartFiles;
 
-use super::earlier_outputs;
 use super::folders::{await_inputs, block, collect_garbage, protect_results};
+use super::{earlier_outputs, notebooks};
 use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::job::end_job;
@@ -47,6 +47,7 @@ pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &F
         if !is_ready {
             block(state, *id, FileWait { kind: FileWaitKind::Inputs, epoch: Epoch(0) });
         }
+        notebooks::handle_admission(state, *id);
     }
 }
 
@@ -187,6 +188,10 @@ pub(crate) fn handle_job_end(state: &mut State, id: JobId, at: Timestamp) {
     earlier_outputs::protect(state, id, at);
     if state.version < ClusterVersion::STORES || !state.job_files.contains(&id) {
         return;
+    }
+    // A notebook gets no `interrupted_path`, through which other jobs could read its folder.
+    if state.job_files.get(&id).is_some_and(|record| record.notebook.is_some()) {
+        return notebooks::handle_job_end(state, id);
     }
     let interrupted = state.jobs.get(&id).filter(|job| !has_ended_itself(job));
     let checkpoint = interrupted.and_then(|job| job.spec.files()?.checkpoint);

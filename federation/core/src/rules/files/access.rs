@@ -10,7 +10,7 @@ use specs::wire::method::Method;
 use specs::wire::parts::Part;
 use specs::wire::store::WriteRequest;
 
-use super::{imports, mounts, parts, recovered, space};
+use super::{imports, mounts, notebooks, parts, recovered, space};
 use crate::command::WriteOrigin;
 use crate::rules::access::Principal;
 use crate::rules::residency;
@@ -52,7 +52,9 @@ pub fn check_list(state: &State, caller: &FolderCaller, id: &FolderId) -> Result
             let is_visible =
                 principal.sees_account(&id.account) || mounts::is_shared_with(state, principal, id);
             if is_visible && state.folders.contains(id) && !is_hidden {
-                return Ok(());
+                let is_log = state.folders.get(id).is_some_and(|folder| folder.log.is_some());
+                let Some(job) = id.job.filter(|_| !is_log) else { return Ok(()) };
+                return notebooks::check_notebook_access(state, principal, job);
             }
             Err(forbidden("the user's accounts have no such folder"))
         }

@@ -15,7 +15,7 @@ use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
 
 use super::copies::loss_notice;
 use super::parts::{folder_of, result_state};
-use super::{earlier_outputs, imports, mounts};
+use super::{earlier_outputs, imports, mounts, notebooks};
 use crate::rules::residency;
 use crate::state::{Job, JobFiles, State, StoredPart};
 
@@ -23,7 +23,7 @@ use crate::state::{Job, JobFiles, State, StoredPart};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Readiness {
     Ready,
-    /// The results of this job have not arrived yet.
+    /// The results of this job, or the last save of its notebook, have not arrived yet.
     Awaits(JobId),
     /// An import from a bucket has not ended.
     Importing,
@@ -35,6 +35,9 @@ pub(crate) fn readiness(state: &State, job: &Job) -> Readiness {
     let Some(files) = job.spec.files() else { return Readiness::Ready };
     if let Err(fault) = mounts::check(state, &files, &job.account()) {
         return Readiness::Missing(fault.message);
+    }
+    if let Some(earlier) = notebooks::awaited_by(state, job.id) {
+        return Readiness::Awaits(earlier);
     }
     let mut found = stored_readiness(state, &files);
     for (_, import) in state.bucket_tasks_of(job.order, None) {

@@ -9,6 +9,7 @@ pub(crate) mod incomplete;
 pub(crate) mod inputs;
 pub(crate) mod logs;
 pub(crate) mod mounts;
+pub(crate) mod notebooks;
 pub(crate) mod parts;
 pub(crate) mod recovered;
 pub(crate) mod space;

@@ -15,9 +15,9 @@ use specs::wire::store::WriteRequest;
 
 use super::copies::{is_kept_by, surplus_checkpoints};
 use super::imports::{imported_folders, is_probably_stored, pushed_folders};
-use super::logs;
 use super::parts::id_of;
 use super::recovered::{is_only_recovered, is_unverified};
+use super::{logs, notebooks};
 use crate::rules::data_sets::pushed_within;
 use crate::state::{Job, JobFiles, State, StoredFolder};
 
@@ -53,6 +53,8 @@ pub(crate) struct FoldersInUse {
     data: BTreeSet<FolderId>,
     /// The folders of unfinished pushes, and when their protection ends.
     incoming: BTreeMap<FolderId, Timestamp>,
+    /// The last save of each notebook.
+    notebooks: BTreeSet<FolderId>,
 }
 
 impl FoldersInUse {
@@ -76,6 +78,10 @@ impl FoldersInUse {
                 in_use.data.extend(mounted.map(|folder| folder.id.clone()));
             }
         }
+        for jobs in notebooks::all(state).values() {
+            let save = notebooks::holder(jobs).and_then(|job| job.last_save(state));
+            in_use.notebooks.extend(save.map(|folder| folder.id));
+        }
         for set in state.pushed_sets.values() {
             in_use.data.extend(set.current().iter().map(|folder| folder.id.clone()));
             in_use
@@ -95,7 +101,7 @@ impl FoldersInUse {
 
     pub(crate) fn contains(&self, id: &FolderId) -> bool {
         let Some(job) = id.job else { return self.is_upload(id) || self.data.contains(id) };
-        self.jobs.contains(&job) && !self.provisional.contains(id)
+        (self.jobs.contains(&job) && !self.provisional.contains(id)) || self.notebooks.contains(id)
     }
 
     /// True if the folder is an upload of an active job.
@@ -301,7 +307,7 @@ fn exempt_bytes(state: &State, account: &AccountId, new: &Folder) -> u64 {
     let current = pushed_within(state, account).flat_map(|(_, set)| set.current());
     let mut counted: BTreeSet<&FolderId> = current.map(|folder| &folder.id).collect();
     let mut unclaimed = counted.clone();
-    let mut exempt = 0_u64;
+    let mut exempt = notebooks::replaced_bytes(state, new);
     let mut imported = pushed_folders(state, new);
     for (name, set) in pushed_within(state, account) {
         let protected =

@@ -13,6 +13,7 @@ use specs::wire::client::QueueWhy;
 use super::messages::{Reason, list, span};
 use crate::leader::Leader;
 use crate::rules::files::inputs::{Readiness, readiness, start_files};
+use crate::rules::files::notebooks::start_of;
 use crate::rules::residency::time_to_bring;
 use crate::state::{FileWaitKind, Job, Peer, State};
 use crate::view::buckets;
@@ -41,6 +42,12 @@ pub(super) fn wait(state: &State, leader: &Leader, now: Instant, job: &Job) -> O
         });
     }
     let Readiness::Awaits(source) = readiness(state, job) else { return None };
+    if start_of(state, source).is_some() {
+        return Some(QueueWhy {
+            constraint: "the last save of the notebook's folder is not at home yet".into(),
+            change: "its arrival; see `federation notebook ls`".into(),
+        });
+    }
     Some(QueueWhy {
         constraint: format!("the results of {source} are not at home yet"),
         change: format!("their arrival; see `federation job show {source}`"),

@@ -35,7 +35,8 @@ pub(super) fn site_of_version(name: &str, version: ClusterVersion) -> Site {
             at: site.wall(),
         }));
         let mut report = site.next_report(node, 1, 8, Vec::new());
-        report.features = vec![JobFeature::Files.as_str().to_owned()];
+        report.features =
+            [JobFeature::Files, JobFeature::Expose].map(|it| it.as_str().to_owned()).into();
         site.deliver(&report);
     }
     site

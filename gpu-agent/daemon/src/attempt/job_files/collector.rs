@@ -8,8 +8,8 @@ use fabric_files::scan::{Scan, SkipReason, Skipped};
 use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
 use specs::id::Revision;
-use specs::job::files::CheckpointSpec;
-use specs::unit::{Millis, Timestamp};
+use specs::job::files::{CheckpointSpec, Digest};
+use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending};
 use specs::wire::parts::{Part, PartKind, short_note};
 use tokio::sync::watch;
@@ -18,6 +18,7 @@ use super::FileContext;
 use super::checkpoint::{AnnouncedCheckpoint, Announcement, CopiedCheckpoint};
 use super::copy::{copy_entry, create_for, open_work_folder, owner_of, skipped_note};
 use super::history::AnnouncedFiles;
+use super::notebook_folder::{self, FolderSave, SavedState};
 use super::outbox::{NewPart, Outbox};
 use super::restored::RestoredFiles;
 use super::saved_folders::SavedFolders;
@@ -28,6 +29,11 @@ const POLL_INTERVAL: Millis = Millis(50);
 /// How long the file of a sharded checkpoint may be empty: a shell truncates it before it writes.
 const LABEL_PATIENCE: Millis = Millis(1_000);
 const NANOS_PER_MILLI: u64 = 1_000_000;
+const DISK_LIMIT_NOTE: &str = "the work folder exceeded its limit, and was deleted";
+/// How often a notebook's folder is saved without an announcement.
+const SAVE_INTERVAL: Millis = Millis(60_000);
+/// The pause after a save is at least this many times its duration.
+const SAVE_PAUSE_FACTOR: u64 = 4;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct CollectorOrders {
@@ -43,6 +49,19 @@ pub(super) struct Collector {
     /// The announcements that the watcher had seen at the last checkpoint.
     announcements: u64,
     saved: Arc<Mutex<SavedFolders>>,
+    notebook: SaveSchedule,
+}
+
+/// The saves of a notebook's folder by this process.
+#[derive(Default)]
+struct SaveSchedule {
+    not_before: Instant,
+    due_at: Instant,
+    /// See [`Announcement::touched`].
+    announced: Option<u64>,
+    fingerprint: Option<Digest>,
+    /// The reason why the last save failed.
+    failure: String,
 }
 
 impl Collector {
@@ -51,7 +70,14 @@ impl Collector {
         outbox: Arc<Outbox>,
         orders: watch::Receiver<CollectorOrders>,
     ) -> Self {
-        Self { context, outbox, orders, announcements: 0, saved: Arc::default() }
+        Self {
+            context,
+            outbox,
+            orders,
+            announcements: 0,
+            saved: Arc::default(),
+            notebook: SaveSchedule::default(),
+        }
     }
 
     /// Returns when the outbox is closed. `is_adopted` if an earlier process has started the attempt.
@@ -86,6 +112,9 @@ impl Collector {
     }
 
     async fn collect_checkpoint(&mut self, spec: &CheckpointSpec, has_ended: bool) {
+        if self.outbox.record().is_notebook {
+            return self.collect_notebook(has_ended).await;
+        }
         let Some((announcement, mut known)) = self.next_announcement().await else { return };
         let touched = announcement.touched;
         let saved_at = Timestamp(touched / NANOS_PER_MILLI);
@@ -111,6 +140,77 @@ impl Collector {
             }
         };
         self.outbox.add(vec![new], |record| record.touched = touched).await;
+    }
+
+    /// Saves a notebook's folder after an announcement, periodically, and after any end.
+    async fn collect_notebook(&mut self, has_ended: bool) {
+        let begun = self.context.env.clock.now();
+        let attempts = self.context.attempts.clone();
+        let lease = self.outbox.lease();
+        let announcement = run_blocking(move || Ok(Announcement::read(&attempts, lease))).await;
+        let announced = announcement.unwrap_or_default().map(|it| it.touched);
+        let is_wanted = announced != self.notebook.announced || begun >= self.notebook.due_at;
+        let is_due = is_wanted && begun >= self.notebook.not_before;
+        if !is_due && !has_ended {
+            return;
+        }
+        let copied = self.copy_notebook(has_ended).await;
+        let now = self.context.env.clock.now();
+        self.notebook.announced = announced;
+        self.notebook.not_before = now.after(now.since(begun).times(SAVE_PAUSE_FACTOR));
+        self.notebook.due_at = now.after(SAVE_INTERVAL);
+        match copied {
+            Ok(None) => self.remove_next_copy().await,
+            Ok(Some(FolderSave { fingerprint, bytes, note })) => {
+                self.notebook.fingerprint = Some(fingerprint);
+                self.notebook.failure.clear();
+                self.add_save(PartKind::Checkpoint, &note, Some(bytes)).await;
+            }
+            Err(fault) => self.handle_failed_save(fault).await,
+        }
+    }
+
+    async fn copy_notebook(&self, has_ended: bool) -> Result<Option<FolderSave>, Fault> {
+        let is_first = self.outbox.record().touched == 0;
+        // The last save trusts no fingerprint: a write through a memory mapping may leave none.
+        let saved = match self.notebook.fingerprint.filter(|_| !has_ended) {
+            Some(fingerprint) => SavedState::Listed(fingerprint),
+            None if is_first => SavedState::Restored(self.outbox.restored().await?),
+            None => SavedState::Unknown,
+        };
+        let copied = self.copy_with(move |work, to| notebook_folder::save(work, to, &saved)).await;
+        let attempts = self.context.attempts.clone();
+        let lease = self.outbox.lease();
+        let exit = run_blocking(move || Ok(attempts.exit(lease))).await?;
+        // The copy may have run during the deletion.
+        if exit.is_some_and(|exit| exit.outcome.cause() == Some(Cause::DiskLimit)) {
+            return Err(Fault::new(FaultCode::DiskFull, DISK_LIMIT_NOTE));
+        }
+        match copied {
+            // The notebook has not created its folder yet.
+            Err(fault) if is_first && fault.code == FaultCode::NotFound => Ok(None),
+            copied => copied,
+        }
+    }
+
+    async fn handle_failed_save(&mut self, fault: Fault) {
+        self.remove_next_copy().await;
+        self.notebook.fingerprint = None;
+        if self.notebook.failure == fault.message {
+            return;
+        }
+        self.outbox.report_discard(&fault.message).await;
+        self.add_save(PartKind::Discarded, &fault.message, None).await;
+        self.notebook.failure = fault.message;
+    }
+
+    async fn add_save(&self, kind: PartKind, note: &str, bytes: Option<u64>) {
+        // The home orders saves by their times, and the clock may be set back.
+        let earliest = Timestamp(self.outbox.record().touched / NANOS_PER_MILLI + 1);
+        let saved_at = self.context.env.clock.wall().max(earliest);
+        let part = Part { saved_at, note: short_note(note), ..self.part(kind) };
+        let touched = saved_at.0.saturating_mul(NANOS_PER_MILLI);
+        self.outbox.add(vec![NewPart { part, bytes }], |record| record.touched = touched).await;
     }
 
     /// An announcement that was not handled yet, and what the watcher knows of its files.
@@ -248,7 +348,7 @@ impl Collector {
         };
         part.has_exited = exit.outcome.is_own();
         if exit.outcome.cause() == Some(Cause::DiskLimit) {
-            part.note = "the work folder exceeded its limit, and was deleted".into();
+            part.note = DISK_LIMIT_NOTE.into();
             part.is_incomplete = true;
             return NewPart { part, bytes: None };
         }

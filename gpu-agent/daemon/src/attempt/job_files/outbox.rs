@@ -82,6 +82,8 @@ specs::message! {
         930 => data_paths: Vec<String>,
         /// See [`Part::nodes`].
         1140 => elastic_nodes: u32,
+        /// The agent saves the checkpoint by itself, and `touched` is the time of its last save.
+        1790 => is_notebook: bool,
     }
 
     pub struct WaitingPart {
@@ -109,6 +111,7 @@ impl OutboxRecord {
             outputs: files.map(|files| files.outputs.clone()).unwrap_or_default(),
             checkpoint: files.and_then(|files| files.checkpoint.clone()),
             data_paths: files.iter().flat_map(|it| &it.data).map(|it| it.to.clone()).collect(),
+            is_notebook: launch.is_some_and(|launch| launch.spec.is_notebook()),
             touched: 0,
             sent_saved_at: Timestamp(0),
             snapshot: Revision(0),
@@ -278,6 +281,9 @@ impl Outbox {
     /// Starts the watcher, if the job has checkpoints. `staged` is the work folder of an attempt that
     /// has not started.
     pub(super) async fn watch_checkpoints(&self, staged: Option<Directory>, is_isolated: bool) {
+        if self.record().is_notebook {
+            return;
+        }
         let Some(spec) = self.record().checkpoint.clone() else { return };
         let attempts = self.attempts.clone();
         let lease = self.lease;

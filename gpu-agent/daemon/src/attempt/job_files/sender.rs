@@ -93,6 +93,9 @@ impl Sender {
         let lease = self.outbox.lease();
         let kind = part.kind;
         record.keeps_work_folder |= kind == PartKind::Result && part.is_incomplete;
+        if record.is_notebook && matches!(kind, PartKind::Checkpoint | PartKind::Discarded) {
+            record.keeps_work_folder = kind == PartKind::Discarded || sent.is_err();
+        }
         let Err(fault) = sent else {
             tracing::debug!(%lease, %kind, "a store has a part");
             if kind == PartKind::Checkpoint {
