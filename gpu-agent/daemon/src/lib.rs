@@ -63,4 +63,6 @@ pub use node::network::host_name;
 pub use node::network_check::NetworkCommand;
 pub use node::operator_command::supervise_command;
 pub use node::reboot::RebootOptions;
+pub use session::loopback::send_listeners;
+pub use session::sftp::serve_sftp;
 pub use start::{AgentEnd, AgentOptions, Departure, check, is_enrolled, run};

@@ -148,6 +148,15 @@ enum Command {
         /// A shell command.
         line: String,
     },
+    /// Internal: serves SFTP in a job.
+    #[command(hide = true)]
+    Sftp,
+    /// Internal: creates the listeners of `ssh -R` in a job.
+    #[command(hide = true)]
+    Bind {
+        /// Zero for a free port.
+        port: u16,
+    },
     /// Internal: runs one attempt of a job for an agent.
     #[command(hide = true)]
     Supervise {
@@ -331,6 +340,11 @@ fn main() -> ExitCode {
         Command::Probe(args) => return probe::run(&args),
         Command::Listen { gpus } => burn_in::listen(&gpus, &mut io::stdout().lock()),
         Command::RunShell { line } => return gpu_agent_daemon::supervise_command(&line).into(),
+        Command::Sftp => gpu_agent_daemon::serve_sftp().map_err(|it| internal("serve SFTP", &it)),
+        Command::Bind { port } => {
+            gpu_agent_daemon::send_listeners(port);
+            Ok(())
+        }
         Command::Supervise { probe, of: _ } => supervise(probe),
     };
     match outcome {

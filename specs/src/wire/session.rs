@@ -103,6 +103,15 @@ crate::message! {
         2 => is_draining: bool,
     }
 
+    /// A connection that waits at the listener of a [`StreamTarget::Listen`] stream.
+    #[derive(Copy)]
+    pub struct IncomingConnection {
+        1 => port: u16,
+        /// Counts the listener's connections.
+        2 => number: u64,
+        3 => origin_port: u16,
+    }
+
     /// A session as a store presents it to its leader.
     pub struct SessionQuery {
         1 => caller: StoreCaller,
@@ -160,6 +169,21 @@ crate::choice! {
         /// Carries a `Replica` frame at once and when a stop begins, and fails when the attempt
         /// ends. SIGTERM waits until it is closed, for at most half the grace period.
         1771 => WatchReplica(Empty),
+        /// An SFTP server, as a command.
+        1830 => Sftp(Empty),
+        /// A listener on this loopback port, or on a free one for zero. `Eof` closes it.
+        1831 => Listen(u16),
+        /// A connection to a listener of the same session.
+        1832 => Accept(IncomingConnection),
+    }
+
+    /// A node's report on a listener.
+    pub enum ListenerEvent {
+        /// The first report, with the port.
+        1 => Bound(u16),
+        2 => Incoming(IncomingConnection),
+        /// A connection did not come from the job. Only the first is reported.
+        3 => Refused(Empty),
     }
 
     /// A frame after the [`StreamRequest`]. The node's last frame is `Exit` or `Failed`.
@@ -178,6 +202,8 @@ crate::choice! {
         8 => Failed(Fault),
         /// Sent only on a [`StreamTarget::WatchReplica`] stream.
         1770 => Replica(ReplicaNotice),
+        /// Sent only on a [`StreamTarget::Listen`] stream.
+        1830 => Listener(ListenerEvent),
     }
 }
 
@@ -193,13 +219,20 @@ impl SessionKind {
     }
 }
 
+impl IncomingConnection {
+    /// The most connections of a listener that are announced and have no stream yet.
+    pub const WAITING_MAX: usize = 16;
+}
+
 impl StreamTarget {
     /// The kind of session that may have this stream.
     #[must_use]
     pub fn kind(&self) -> SessionKind {
         match self {
-            Self::Command(_) => SessionKind::Exec,
-            Self::Port(_) | Self::Watch(_) => SessionKind::PortForward,
+            Self::Command(_) | Self::Sftp(_) => SessionKind::Exec,
+            Self::Port(_) | Self::Watch(_) | Self::Listen(_) | Self::Accept(_) => {
+                SessionKind::PortForward
+            }
             Self::Exposed(_) | Self::WatchReplica(_) => SessionKind::Serve,
         }
     }

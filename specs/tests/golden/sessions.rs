@@ -41,6 +41,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&terminal),
         sample(&command),
         sample(&JobPort { number: 1, is_relative: true }),
+        sample(&IncomingConnection { port: 80, number: 2, origin_port: 40_000 }),
         sample(&query),
         sample(&OpenSessions { sessions: vec![query] }),
         sample(&StoreDialed { connection: connection.clone() }),

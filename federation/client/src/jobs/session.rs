@@ -17,8 +17,8 @@ use specs::wire::client::Empty;
 use specs::wire::method::{Method, rpc};
 use specs::wire::parts::StoreAddress;
 use specs::wire::session::{
-    JobPort, JobTask, Session, SessionCommand, SessionKind, SessionStores, StreamRequest,
-    StreamTarget,
+    IncomingConnection, JobPort, JobTask, Session, SessionCommand, SessionKind, SessionStores,
+    StreamRequest, StreamTarget,
 };
 
 use crate::{Client, ClientError, ClientResult};
@@ -26,6 +26,9 @@ use crate::{Client, ClientError, ClientResult};
 const RETRY_PAUSE: Millis = Millis(500);
 /// The delay between dials of successive stores.
 const STAGGER: Millis = Millis(300);
+/// The answers of released agents and supervisors to a target that they do not know.
+const UNKNOWN_TARGET: [&str; 2] =
+    ["the agent cannot read the request", "the session cannot have such a stream"];
 
 /// A user's way into one task of a job. Clones share their connections.
 #[derive(Clone)]
@@ -80,6 +83,14 @@ impl TaskAccess {
             return Err(ClientError::usage(message).with_hint("send long input on stdin"));
         }
         Ok(self.open(epoch, &StreamTarget::Command(command)).await?.stream)
+    }
+
+    /// Starts an SFTP server, whose stream is that of a command.
+    pub async fn sftp(&mut self, epoch: Epoch) -> Result<SessionStream, Fault> {
+        let opened = self.open(epoch, &StreamTarget::Sftp(Empty {})).await;
+        opened.map(|opened| opened.stream).map_err(|error| {
+            explain_older_agent(error.fault, "SFTP (`rsync` and `scp -O` do not need it)")
+        })
     }
 
     /// Opens a session for ports. Its first stream fails when the attempt or the session ends.
@@ -144,6 +155,17 @@ impl TaskAccess {
 }
 
 impl OpenSession {
+    /// Listens on a loopback port of the attempt. The stream carries the listener's events.
+    pub async fn listen(&self, port: u16) -> Result<SessionStream, Fault> {
+        let stream = self.stream(&StreamTarget::Listen(port)).await;
+        stream.map_err(|fault| explain_older_agent(fault, "`ssh -R`"))
+    }
+
+    /// Takes a connection that a listener of this session has announced.
+    pub async fn accept(&self, incoming: IncomingConnection) -> Result<SessionStream, Fault> {
+        self.stream(&StreamTarget::Accept(incoming)).await
+    }
+
     /// Connects to a port on which the attempt listens.
     pub async fn connect(&self, port: JobPort) -> Result<SessionStream, Fault> {
         self.stream(&StreamTarget::Port(port)).await
@@ -160,4 +182,14 @@ impl OpenSession {
         stream.receiver.recv().await?;
         Ok(stream)
     }
+}
+
+fn explain_older_agent(fault: Fault, feature: &str) -> Fault {
+    if !UNKNOWN_TARGET.iter().any(|answer| fault.message.contains(answer)) {
+        return fault;
+    }
+    let message =
+        format!("an agent of an earlier release has started the job, so it has no {feature}");
+    Fault::new(FaultCode::VersionMismatch, message)
+        .with_hint("jobs that start after the agent's upgrade have it")
 }

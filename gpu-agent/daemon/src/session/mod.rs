@@ -12,6 +12,8 @@
 //!   then gets SIGHUP.
 
 mod command_streams;
+pub(crate) mod loopback;
+pub(crate) mod sftp;
 mod supervisor_call;
 
 use std::collections::BTreeMap;
@@ -156,7 +158,8 @@ impl AgentSessions {
         let mut descriptors = call.take_descriptors();
         match target {
             StreamTarget::Watch(_) => call.exit_code().await,
-            StreamTarget::Port(_) => {
+            StreamTarget::Listen(_) => call.follow_listener(sender, receiver).await,
+            StreamTarget::Port(_) | StreamTarget::Accept(_) => {
                 let mut connection = tcp_stream(&mut descriptors).map_err(unusable)?;
                 bridge_tcp(sender, receiver, &mut connection).await.map(|()| 0)
             }
@@ -173,7 +176,7 @@ impl AgentSessions {
                 .await
                 .map(|()| 0)
             }
-            StreamTarget::Command(_) => {
+            StreamTarget::Command(_) | StreamTarget::Sftp(_) => {
                 let streams = CommandStreams::new(descriptors).map_err(unusable)?;
                 streams.copy(&self.env, &mut call, sender, receiver).await
             }

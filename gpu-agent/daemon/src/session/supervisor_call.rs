@@ -2,18 +2,17 @@
 //! with descriptors, and then `Exit`. `Failed` may replace either.
 //! A gateway's watch also has notices.
 
-use std::io::{self, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io;
 use std::os::fd::OwnedFd;
 
-use fabric_quic::lane::session_stream::lost;
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use fabric_quic::lane::session_stream::{StreamReceiver, StreamSender, lost};
 use specs::fault::{Fault, FaultCode};
 use specs::id::LeaseId;
 use specs::wire::session::{StreamFrame, StreamRequest};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
+use crate::attempt::descriptors::receive;
 use crate::attempt::files::Attempts;
 use crate::attempt::protocol::{Inbox, frame};
 
@@ -39,6 +38,24 @@ impl SupervisorCall {
         std::mem::take(&mut self.descriptors)
     }
 
+    /// Forwards the events of a listener, and closes it at the user's first frame.
+    pub(super) async fn follow_listener(
+        &mut self,
+        sender: &StreamSender,
+        receiver: &mut StreamReceiver,
+    ) -> Result<i32, Fault> {
+        loop {
+            let frame = tokio::select! {
+                frame = self.next() => frame?,
+                _ = receiver.recv() => break,
+            };
+            sender.send(&frame).await;
+        }
+        self.socket.shutdown().await.map_err(|_| lost(SUPERVISOR))?;
+        while !matches!(self.next().await?, StreamFrame::Exit(_)) {}
+        Ok(0)
+    }
+
     /// Fails if the attempt ends first.
     pub(super) async fn exit_code(&mut self) -> Result<i32, Fault> {
         let StreamFrame::Exit(code) = self.next().await? else { return Err(lost(SUPERVISOR)) };
@@ -54,29 +71,10 @@ impl SupervisorCall {
             }
             let Self { socket, inbox, descriptors } = self;
             let received =
-                socket.async_io(Interest::READABLE, || receive(socket, inbox, descriptors));
+                socket.async_io(Interest::READABLE, || receive(&*socket, inbox, descriptors));
             received.await.map_err(|_| lost(SUPERVISOR))?;
         }
     }
-}
-
-fn receive(
-    socket: &UnixStream,
-    inbox: &mut Inbox,
-    descriptors: &mut Vec<OwnedFd>,
-) -> io::Result<()> {
-    let mut bytes = [0; 1_024];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
-    let mut control = RecvAncillaryBuffer::new(&mut space);
-    let mut buffers = [IoSliceMut::new(&mut bytes)];
-    let len = recvmsg(socket, &mut buffers, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
-    for message in control.drain() {
-        if let RecvAncillaryMessage::ScmRights(received) = message {
-            descriptors.extend(received);
-        }
-    }
-    inbox.push(&bytes[..len]);
-    if len == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
 }
 
 fn unconnected(attempts: &Attempts, lease: LeaseId, error: &io::Error) -> Fault {

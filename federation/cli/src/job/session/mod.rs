@@ -6,5 +6,6 @@ pub(super) mod port_forward;
 mod ssh_channel;
 pub(super) mod ssh_config;
 pub(super) mod ssh_proxy;
+mod ssh_reverse;
 mod standard_streams;
 mod target;

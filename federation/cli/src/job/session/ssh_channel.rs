@@ -25,6 +25,8 @@ use crate::output::raw_note;
 
 /// The number of the standard error in SSH (RFC 4254, 5.2).
 const STDERR: u32 = 1;
+/// The name of the only subsystem.
+pub(super) const SFTP: &str = "sftp";
 
 /// The task that an SSH connection leads to. The connection stays with one attempt.
 pub(super) struct SshTarget {
@@ -35,6 +37,11 @@ pub(super) struct SshTarget {
     ports: OnceCell<OpenSession>,
     /// Each open command has a receiver.
     commands: watch::Sender<()>,
+}
+
+enum ChannelCommand {
+    Shell(SessionCommand),
+    Sftp,
 }
 
 impl SshTarget {
@@ -51,10 +58,8 @@ impl SshTarget {
         let Some(command) = read_command(&mut input).await else { return };
         let code = match self.run(command, &mut input, &output).await {
             Ok(code) => code.cast_unsigned(),
-            Err(Fault { message, hint, .. }) => {
-                let separator = if hint.is_empty() { "" } else { "; " };
-                let line = format!("spillway: {message}{separator}{hint}\r\n");
-                let _ = output.extended_data_bytes(STDERR, line).await;
+            Err(fault) => {
+                let _ = output.extended_data_bytes(STDERR, fault_line(&fault)).await;
                 EXIT_NOT_THE_JOB.into()
             }
         };
@@ -71,36 +76,34 @@ impl SshTarget {
         port: u32,
         connection: Handle,
     ) {
-        let SessionStream { sender, mut receiver } =
-            match self.connect(host, port, connection).await {
-                Ok(stream) => stream,
-                Err(fault) => {
-                    raw_note(&format!("spillway: {}\r\n", fault.message));
-                    return reply.reject(ChannelOpenFailure::ConnectFailed).await;
-                }
-            };
-        reply.accept().await;
-        let (mut input, output) = channel.split();
-        tokio::select! {
-            _ = forward_output(&mut receiver, &output) => {}
-            () = forward_input(&mut input, &sender) => {
-                // After an orderly close, the agent may still be writing.
-                if receiver.has_eof() {
-                    let _ = receiver.exit_code().await;
-                }
+        let stream = match self.connect(host, port, connection).await {
+            Ok(stream) => stream,
+            Err(fault) => {
+                raw_note(&fault_line(&fault));
+                return reply.reject(ChannelOpenFailure::ConnectFailed).await;
             }
-        }
-        let _ = output.close().await;
+        };
+        reply.accept().await;
+        bridge_channel(channel, stream).await;
+    }
+
+    pub(super) async fn port_session(&self, connection: Handle) -> Result<&OpenSession, Fault> {
+        self.ports.get_or_try_init(|| self.open_ports(connection)).await
     }
 
     async fn run(
         &self,
-        command: SessionCommand,
+        command: ChannelCommand,
         input: &mut ChannelReadHalf,
         output: &ChannelWriteHalf<Msg>,
     ) -> Result<i32, Fault> {
-        let stream = self.access.clone().exec(self.job.epoch, command).await;
-        let SessionStream { sender, mut receiver } = stream.map_err(|error| error.fault)?;
+        let mut access = self.access.clone();
+        let SessionStream { sender, mut receiver } = match command {
+            ChannelCommand::Shell(command) => {
+                access.exec(self.job.epoch, command).await.map_err(|error| error.fault)?
+            }
+            ChannelCommand::Sftp => access.sftp(self.job.epoch).await?,
+        };
         let ended = tokio::select! {
             ended = forward_output(&mut receiver, output) => ended,
             () = forward_input(input, &sender) => Ok(EXIT_NOT_THE_JOB.into()),
@@ -123,7 +126,7 @@ impl SshTarget {
                 format!("{host:?} is refused: only the job's ports on localhost are forwarded");
             Fault::new(FaultCode::Forbidden, message)
         })?;
-        let session = self.ports.get_or_try_init(|| self.open_ports(connection)).await?;
+        let session = self.port_session(connection).await?;
         session.connect(JobPort { number, is_relative: false }).await
     }
 
@@ -143,8 +146,30 @@ impl SshTarget {
     }
 }
 
+/// Copies a forwarded connection in both directions.
+pub(super) async fn bridge_channel(channel: Channel<Msg>, stream: SessionStream) {
+    let SessionStream { sender, mut receiver } = stream;
+    let (mut input, output) = channel.split();
+    tokio::select! {
+        _ = forward_output(&mut receiver, &output) => {}
+        () = forward_input(&mut input, &sender) => {
+            // After an orderly close, the agent may still be writing.
+            if receiver.has_eof() {
+                let _ = receiver.exit_code().await;
+            }
+        }
+    }
+    let _ = output.close().await;
+}
+
+/// A line for a terminal that may be in raw mode.
+pub(super) fn fault_line(fault: &Fault) -> String {
+    let separator = if fault.hint.is_empty() { "" } else { "; " };
+    format!("spillway: {}{separator}{}\r\n", fault.message, fault.hint)
+}
+
 /// Reads the requests that precede a command.
-async fn read_command(input: &mut ChannelReadHalf) -> Option<SessionCommand> {
+async fn read_command(input: &mut ChannelReadHalf) -> Option<ChannelCommand> {
     let mut request =
         SessionCommand { arguments: Vec::new(), shell_line: None, terminal: None, is_main: false };
     loop {
@@ -153,9 +178,12 @@ async fn read_command(input: &mut ChannelReadHalf) -> Option<SessionCommand> {
             request.terminal =
                 Some(TerminalRequest { name: term, size: size(col_width, row_height) });
         } else if let ChannelMsg::Exec { command, .. } = message {
-            return Some(SessionCommand { shell_line: Some(Blob(command)), ..request });
+            request.shell_line = Some(Blob(command));
+            return Some(ChannelCommand::Shell(request));
         } else if let ChannelMsg::RequestShell { .. } = message {
-            return Some(request);
+            return Some(ChannelCommand::Shell(request));
+        } else if matches!(message, ChannelMsg::RequestSubsystem { name, .. } if name == SFTP) {
+            return Some(ChannelCommand::Sftp);
         }
     }
 }
@@ -191,6 +219,7 @@ async fn forward_output(
             StreamFrame::Opened(_)
             | StreamFrame::Resize(_)
             | StreamFrame::Credit(_)
+            | StreamFrame::Listener(_)
             | StreamFrame::Replica(_)
             | StreamFrame::Failed(_) => Ok(()),
         };

@@ -73,6 +73,7 @@ async fn write_output(receiver: &mut StreamReceiver) -> Outcome<i32> {
             | StreamFrame::Eof(_)
             | StreamFrame::Resize(_)
             | StreamFrame::Credit(_)
+            | StreamFrame::Listener(_)
             | StreamFrame::Replica(_)
             | StreamFrame::Failed(_) => Ok(()),
         };

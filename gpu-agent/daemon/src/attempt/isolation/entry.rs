@@ -16,7 +16,7 @@ use std::sync::Arc;
 use nix::libc;
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{FileType, Mode, OFlags, fchmod, fchown, fstat, open, openat};
-use rustix::io::{Errno, write};
+use rustix::io::{Errno, FdFlags, fcntl_setfd, write};
 use rustix::process::{
     DumpableBehavior, Gid, Resource, Rlimit, Uid, chdir, chroot, fchdir, getrlimit,
     ioctl_tiocsctty, set_dumpable_behavior, setrlimit, setsid, umask,
@@ -203,6 +203,19 @@ impl ProcessSettings {
             // A value above the hard limit changes nothing.
             let _ = setrlimit(resource, Rlimit { current, ..getrlimit(resource) });
         }
+    }
+}
+
+/// Leaves the files open in the command. To be called after [`SandboxEntry::confine`].
+pub(crate) fn inherit_files(command: &mut Command, files: Vec<File>) {
+    // SAFETY: the hook makes only system calls.
+    unsafe {
+        command.pre_exec(move || {
+            for file in &files {
+                fcntl_setfd(file, FdFlags::empty())?;
+            }
+            Ok(())
+        });
     }
 }
 

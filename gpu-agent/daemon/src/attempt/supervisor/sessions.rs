@@ -4,11 +4,11 @@
 mod command;
 mod interactive;
 mod listeners;
+mod reverse_ports;
 mod threads;
 
 use std::collections::BTreeSet;
-use std::io::{self, IoSlice, Read};
-use std::mem::MaybeUninit;
+use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use std::time::Duration;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use parking_lot::Mutex;
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, JobId};
@@ -30,9 +29,10 @@ use specs::wire::session::{
     ReplicaNotice, Session, SessionKind, StreamFrame, StreamRequest, StreamTarget,
 };
 
+use crate::attempt::descriptors::send;
 use crate::attempt::files::Attempts;
 use crate::attempt::process_table::{self, Marks, Process};
-use crate::attempt::protocol::{Assignment, Inbox, frame};
+use crate::attempt::protocol::{Assignment, Inbox};
 use crate::attempt::refusal::Refusal;
 use crate::attempt::session_children::SessionChildren;
 use crate::attempt::slurm_tasks;
@@ -40,6 +40,7 @@ use crate::attempt::task_context::TaskContext;
 use command::{CommandLauncher, RunningCommand};
 use interactive::{CommandEnd, InteractiveJob};
 use listeners::{JobConnection, PortConnector};
+use reverse_ports::ReversePorts;
 use threads::OpenerThreads;
 
 /// The most connections that are accepted before the supervisor checks its deadline again.
@@ -71,6 +72,7 @@ struct StreamOpener {
     /// Present on the first node of an exposed job.
     gateways: Option<Mutex<GatewayWatches>>,
     launcher: CommandLauncher,
+    reverse_ports: ReversePorts,
     /// The main command of an interactive job waits for the setup step, as tasks do.
     is_in_setup: AtomicBool,
     /// Never held during a spawn.
@@ -113,6 +115,7 @@ impl SessionServer {
             gateways: notice
                 .map(|notice| Mutex::new(GatewayWatches { notice, sockets: Vec::new() })),
             launcher: CommandLauncher::new(*job, *epoch),
+            reverse_ports: ReversePorts::new(PortConnector::new(slurm_marks.clone())),
             is_in_setup: launch.spec.setup.is_some().into(),
             streams: Mutex::default(),
         });
@@ -263,6 +266,19 @@ impl StreamOpener {
                 self.gateways_of(&request.session)?.lock().add(socket);
                 return Ok(None);
             }
+            StreamTarget::Listen(port) => {
+                let session = request.session.id;
+                self.reverse_ports.listen(&self.launcher, task, session, port, socket)?;
+                return Ok(None);
+            }
+            StreamTarget::Accept(incoming) => {
+                descriptors.push(self.reverse_ports.take(request.session.id, incoming)?.into());
+            }
+            StreamTarget::Sftp(_) => {
+                let started = self.launcher.start_sftp(task)?;
+                descriptors = started.descriptors;
+                running = Some(started.command);
+            }
             StreamTarget::Command(command) => {
                 if command.is_main && self.is_in_setup.load(Ordering::Relaxed) {
                     return Err(Fault::new(FaultCode::Busy, "the job is running its setup step"));
@@ -335,13 +351,4 @@ fn ended(outcome: &Outcome) -> Fault {
     let verb = if outcome.ending == Ending::Exited { "has ended" } else { "was stopped" };
     let colon = if outcome.detail.is_empty() { "" } else { ": " };
     Fault::new(FaultCode::Conflict, format!("the job {verb}{colon}{}", outcome.detail))
-}
-
-/// The few frames of a stream fit into the socket's buffer. An agent that is gone needs none.
-fn send(socket: &UnixStream, message: &StreamFrame, descriptors: &[OwnedFd]) {
-    let descriptors: Vec<BorrowedFd<'_>> = descriptors.iter().map(AsFd::as_fd).collect();
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
-    let mut control = SendAncillaryBuffer::new(&mut space);
-    control.push(SendAncillaryMessage::ScmRights(&descriptors));
-    let _ = sendmsg(socket, &[IoSlice::new(&frame(message))], &mut control, SendFlags::NOSIGNAL);
 }

@@ -5,8 +5,9 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver, Sender};
 
 use parking_lot::Mutex;
@@ -20,6 +21,7 @@ use specs::wire::session::{SessionCommand, TerminalSize};
 
 use super::interactive::CommandRole;
 use crate::attempt::isolation::entry::lead_session;
+use crate::attempt::own_program;
 use crate::attempt::process_table::{self, Process};
 use crate::attempt::session_children::SessionChildren;
 use crate::attempt::task_context::{NOT_EXECUTABLE, NOT_FOUND, SHELL_DEFAULT, TaskContext};
@@ -74,13 +76,32 @@ impl CommandLauncher {
             Some(terminal) => StandardStreams::terminal(task, terminal.size),
             None => StandardStreams::pipes(),
         };
-        let StandardStreams { of_command, of_agent } = streams.map_err(unstarted)?;
-        let outputs = of_agent.iter().skip(1).map(OwnedFd::try_clone);
-        let outputs = outputs.collect::<io::Result<_>>().map_err(unstarted)?;
-        let (exit_sender, exit) = mpsc::channel();
-        let session = self.spawn(task, request, &of_command, &exit_sender).map_err(unstarted)?;
-        let command = RunningCommand { role: role_of(request), session, exit, _outputs: outputs };
-        Ok(StartedCommand { command, descriptors: of_agent })
+        let started = streams.and_then(|streams| {
+            streams
+                .start(role_of(request), |streams, exit| self.spawn(task, request, streams, exit))
+        });
+        started.map_err(unstarted)
+    }
+
+    pub(super) fn start_sftp(&self, task: &TaskContext) -> Result<StartedCommand, Fault> {
+        let streams = StandardStreams::pipes().map_err(unstarted)?;
+        let started = streams.start(CommandRole::Other, |streams, exit| {
+            let mut command = own_program::command(task)?;
+            self.attach(command.arg("sftp"), streams)?;
+            let child = self.children.spawn(&mut command, exit.clone())?;
+            Ok(Some(self.add_leader(child.id().cast_signed())))
+        });
+        started.map_err(unstarted)
+    }
+
+    /// Starts a process that sends listeners for the port to the returned socket, and exits.
+    pub(super) fn start_binder(&self, task: &TaskContext, port: u16) -> io::Result<UnixStream> {
+        let (socket, of_binder) = UnixStream::pair()?;
+        let mut command = own_program::command(task)?;
+        command.arg("bind").arg(port.to_string()).env(SESSION_MARK, &self.mark);
+        command.stdin(OwnedFd::from(of_binder)).stdout(Stdio::null()).stderr(Stdio::null());
+        self.children.spawn(&mut command, mpsc::channel().0)?;
+        Ok(socket)
     }
 
     /// True for a process in the Unix session of a command, and for a daemon that has left it.
@@ -127,7 +148,7 @@ impl CommandLauncher {
         task: &TaskContext,
         program: &OsStr,
         request: &SessionCommand,
-        [stdin, stdout, stderr]: &[OwnedFd; 3],
+        streams: &[OwnedFd; 3],
     ) -> io::Result<Command> {
         let mut command = task.command(program);
         command.args(request.arguments.iter().skip(1).map(|word| OsStr::from_bytes(&word.0)));
@@ -135,9 +156,15 @@ impl CommandLauncher {
             command.arg("-c").arg(OsStr::from_bytes(&line.0));
         }
         command.envs(request.terminal.iter().map(|terminal| ("TERM", &terminal.name)));
+        self.attach(&mut command, streams)?;
+        Ok(command)
+    }
+
+    fn attach(&self, command: &mut Command, streams: &[OwnedFd; 3]) -> io::Result<()> {
+        let [stdin, stdout, stderr] = streams;
         command.stdin(stdin.try_clone()?).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
         lead_session(command.env(SESSION_MARK, &self.mark));
-        Ok(command)
+        Ok(())
     }
 
     fn add_leader(&self, pid: i32) -> i32 {
@@ -170,6 +197,20 @@ impl RunningCommand {
 }
 
 impl StandardStreams {
+    /// `spawn` returns the id of the command's Unix session.
+    fn start(
+        self,
+        role: CommandRole,
+        spawn: impl FnOnce(&[OwnedFd; 3], &Sender<i32>) -> io::Result<Option<i32>>,
+    ) -> io::Result<StartedCommand> {
+        let outputs = self.of_agent.iter().skip(1).map(OwnedFd::try_clone);
+        let outputs = outputs.collect::<io::Result<_>>()?;
+        let (exit_sender, exit) = mpsc::channel();
+        let session = spawn(&self.of_command, &exit_sender)?;
+        let command = RunningCommand { role, session, exit, _outputs: outputs };
+        Ok(StartedCommand { command, descriptors: self.of_agent })
+    }
+
     fn pipes() -> io::Result<Self> {
         let (stdin, to_stdin) = io::pipe()?;
         let (from_stdout, stdout) = io::pipe()?;

@@ -1,5 +1,5 @@
-//! Connects to a TCP listener of this attempt. On the node's network, a port alone does not
-//! identify its owner.
+//! Finds the TCP listeners and connections of this attempt. On the node's network, a port alone
+//! does not identify its owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,6 +16,8 @@ use crate::attempt::process_table::{self, ExitProbe, Marks, Process};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
 const STATE_LISTEN: &str = "0A";
+/// One reading may miss a socket while others close, or while it passes to a child process.
+const OWNER_READINGS: usize = 3;
 
 /// A row of the kernel's table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +81,21 @@ impl PortConnector {
         Ok(JobConnection { stream, server })
     }
 
+    /// The accepted connections whose other end is open in a process of the attempt.
+    pub(super) fn own_connections(&self, mut accepted: Vec<TcpStream>) -> Vec<TcpStream> {
+        let mut verified = Vec::new();
+        for _ in 0..OWNER_READINGS {
+            if accepted.is_empty() {
+                break;
+            }
+            let own = self.scan();
+            let mut sockets = all_sockets();
+            sockets.retain(|socket| own.contains_key(&socket.inode));
+            verified.extend(accepted.extract_if(.., |stream| has_other_end(stream, &sockets)));
+        }
+        verified
+    }
+
     /// The port may have changed hands. A server may also have stopped listening because it takes
     /// only one connection.
     fn is_foreign(&self, listener: &TcpSocket, client: SocketAddr, mut own: BTreeSet<u64>) -> bool {
@@ -127,6 +144,13 @@ fn select(holders: &SocketHolders, listeners: &[TcpSocket]) -> SocketHolders {
     listeners.iter().filter_map(|it| Some((it.inode, holders.get(&it.inode)?.clone()))).collect()
 }
 
+/// A connection that was reset has no peer, so a later socket with its addresses does not count.
+fn has_other_end(stream: &TcpStream, sockets: &[TcpSocket]) -> bool {
+    let Ok(local) = stream.local_addr() else { return false };
+    let Ok(peer) = stream.peer_addr() else { return false };
+    sockets.iter().any(|socket| socket.local == peer && socket.remote == local)
+}
+
 /// An own listener whose connections no other listener can take.
 fn choose(sockets: &[TcpSocket], own: &BTreeSet<u64>) -> Option<TcpSocket> {
     let foreign = sockets.iter().filter(|it| !own.contains(&it.inode));
@@ -158,9 +182,12 @@ fn has_ipv6_loopback() -> bool {
 }
 
 fn sockets_on(port: u32) -> Vec<TcpSocket> {
+    all_sockets().into_iter().filter(|socket| u32::from(socket.local.port()) == port).collect()
+}
+
+fn all_sockets() -> Vec<TcpSocket> {
     let tables = TABLES.map(|path| fs::read_to_string(path).unwrap_or_default());
-    let sockets = tables.iter().flat_map(|table| table.lines()).filter_map(parse_row);
-    sockets.filter(|socket| u32::from(socket.local.port()) == port).collect()
+    tables.iter().flat_map(|table| table.lines()).filter_map(parse_row).collect()
 }
 
 /// Some kernels and sandboxes have no socket diagnostics.
