@@ -9,10 +9,12 @@ use federation_core::{
     restore,
 };
 use specs::codec::Message;
-use specs::id::{JobId, Revision};
+use specs::id::{JobId, LeaseId, Revision};
 use specs::site::PeeringStage;
-use specs::unit::{MicroEuro, Millis, Timestamp};
-use specs::usage::{BudgetChange, DAY, MICROS_PER_HOUR, MeterReading, RecordStatus, UsageRecord};
+use specs::unit::{Instant, MicroEuro, Millis, Timestamp};
+use specs::usage::{
+    BudgetChange, DAY, GpuLoad, MICROS_PER_HOUR, MeterReading, RecordStatus, UsageRecord,
+};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptReport, Ending, Outcome};
 use specs::wire::client::{JobState, SetCostsRequest, SetPriceRequest};
@@ -381,4 +383,19 @@ fn home_closes_a_loan_whose_records_a_restore_has_lost() {
     home.advance(DAY.times(36));
     home.poll();
     assert_eq!((statuses(&home), gpu_seconds(&home)), (vec![RecordStatus::Unsigned], vec![7_200]));
+}
+
+#[test]
+fn a_load_counts_only_while_it_is_recent_and_only_for_a_lease_of_its_node() {
+    let mut site = busy_site(ClusterVersion::ENDPOINTS);
+    site.start_agent("n2", 8);
+    let load = GpuLoad { gpus: 2, percent_sum: 150, memory_mib: 7 };
+    for node in ["n1", "n2"] {
+        let mut report = site.next_report(node, 1, 8, vec![running(1)]);
+        report.readings = vec![MeterReading { lease: LeaseId(1), ..MeterReading::default() }];
+        report.gpu_loads = [(LeaseId(1), load), (LeaseId(2), load)].into();
+        site.deliver(&report);
+    }
+    assert_eq!(site.leader.job_loads(Instant(site.now), &site.state), [(JobId(1), load)]);
+    assert_eq!(site.leader.job_loads(Instant(site.now + 60_000), &site.state), []);
 }

@@ -103,14 +103,14 @@ pub(super) async fn read(request: &mut PageRequest) -> ApiResult<Vec<QuotaView>>
 }
 
 impl AccountTable {
-    pub(super) async fn of_user(request: &mut PageRequest) -> ApiResult<Self> {
-        let mut views = read(request).await?;
-        views.retain(|view| request.user.accounts.contains(&view.account));
-        let rows = views.iter().take(OWN_ACCOUNTS_LISTED).map(|view| account_row(view, None));
-        Ok(Self {
-            rows: rows.map(|row| AccountRow { depth: 0, ..row }).collect(),
-            has_history: false,
-        })
+    /// Without budgets, which the first screen shows above this table.
+    pub(super) fn of_user(request: &PageRequest, views: Vec<QuotaView>) -> Self {
+        let own = views.into_iter().filter(|view| request.user.accounts.contains(&view.account));
+        let rows = own.take(OWN_ACCOUNTS_LISTED).map(|view| AccountRow {
+            depth: 0,
+            ..account_row(&QuotaView { budget: None, ..view }, None)
+        });
+        Self { rows: rows.collect(), has_history: false }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -173,8 +173,7 @@ fn account_row(view: &QuotaView, history: Option<&HistoryView>) -> AccountRow {
     }
     if let Some(budget) = &view.budget {
         let label = if budget.is_spent() { "Budget spent" } else { "Budget" };
-        let used = u32::try_from(budget.used_percent()).unwrap_or(u32::MAX).min(100);
-        let bar = Bar::default().part("own", "% used", used).part("free", "% left", 100 - used);
+        let bar = Bar::of_budget(budget);
         quotas.push(QuotaUse { text: format!("{label}: {}", budget.summary()), bar: Some(bar) });
     }
     let limit = view.storage_max_bytes.map(|bytes| format!(" of {}", size_text(bytes)));

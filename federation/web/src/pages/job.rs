@@ -16,6 +16,7 @@ use specs::wire::method::{Method, rpc};
 
 use super::job_files::FileSection;
 use super::job_logs;
+use super::job_usage::{UsageSection, UsageSubject};
 use super::jobs::{self, JobList};
 use super::request::{PageAnswer, PageRequest, screen};
 use crate::error::ApiResult;
@@ -54,6 +55,10 @@ struct JobPage<'a> {
     reruns: Vec<Action>,
     error_output: String,
     failed_task: u32,
+    /// The origin of an exposed job that has not ended.
+    address: Option<String>,
+    /// Absent before the first attempt.
+    usage: Option<UsageSection>,
     content: JobContent,
     spec: String,
 }
@@ -119,6 +124,13 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     if !view.state.is_terminal() && !view.cancel_requested && request.may_call(Method::JobCancel) {
         page.cancel = Some(Action::cancel(&view.id.to_string(), &name, None));
     }
+    let is_active = !view.state.is_terminal();
+    page.address = address(request, &shown, view).filter(|_| is_active);
+    if view.epoch > Epoch(0) {
+        let subject =
+            UsageSubject { selector: view.id.to_string(), is_active, has_gpus: page.has_gpus() };
+        page.usage = Some(Box::pin(UsageSection::read(request, subject)).await);
+    }
     match job_group(view) {
         JobGroup::Queued => page.why = wait_reasons(&why(request, view).await?),
         JobGroup::Failed => page.error_output = job_logs::error_output(request, view).await,
@@ -164,6 +176,9 @@ async fn show_array(request: &mut PageRequest, shown: &ShownJobs) -> ApiResult<P
     if active > 0 && request.may_call(Method::JobCancel) {
         page.cancel = Some(Action::cancel(&selector, name, Some(active)));
     }
+    page.address = address(request, shown, first).filter(|_| active > 0);
+    let subject = UsageSubject { selector, is_active: active > 0, has_gpus: page.has_gpus() };
+    page.usage = Some(Box::pin(UsageSection::read(request, subject)).await);
     if let Some(waiting) = &overview.longest_wait {
         page.why = wait_reasons(&why(request, waiting).await?);
     }
@@ -196,14 +211,26 @@ impl<'a> JobPage<'a> {
             reruns: Vec::new(),
             error_output: String::new(),
             failed_task: job_logs::failed_task(view),
+            address: None,
+            usage: None,
             content,
             spec: job_file_text(&shown.spec, EnvValues::Hidden),
         }
     }
 
+    fn has_gpus(&self) -> bool {
+        self.job.spec.gpus().0 > 0
+    }
+
     fn tasks(&self) -> u32 {
         self.job.spec.max_nodes().max(1) * self.job.spec.tasks_per_node.max(1)
     }
+}
+
+fn address(request: &PageRequest, shown: &ShownJobs, view: &JobView) -> Option<String> {
+    let account = job::account(view).parse().ok()?;
+    let endpoint = shown.spec.expose.as_ref()?.endpoint(account, &view.submitter)?;
+    Some(request.server.apps_domain.as_ref()?.origin(endpoint.label().as_str()))
 }
 
 fn headline(view: &JobView, name: &str, now: Timestamp) -> String {

@@ -9,14 +9,18 @@ mod gpus;
 mod job;
 mod job_files;
 mod job_logs;
+mod job_usage;
 mod jobs;
 mod node;
 mod overview;
+mod own_accounts;
 mod request;
 mod search;
 mod secrets;
 mod submit;
 mod tokens;
+mod usage;
+mod usage_sums;
 
 use std::sync::Arc;
 
@@ -63,6 +67,7 @@ static PAGES: &[PageRoute] = &[
         section: "/jobs",
         handler: |it| Box::pin(job_logs::chunk(it)),
     },
+    PageRoute { path: "/usage", section: "/usage", handler: |it| Box::pin(usage::show(it)) },
     PageRoute { path: "/gpus", section: "/gpus", handler: |it| Box::pin(gpus::show(it)) },
     PageRoute { path: "/nodes/{node}", section: "/gpus", handler: |it| Box::pin(node::show(it)) },
     PageRoute {

@@ -8,13 +8,11 @@ use specs::wire::client::{
 };
 use specs::wire::method::rpc;
 
-use super::accounts::AccountTable;
 use super::attention::{AttentionList, peer_badge};
-use super::jobs;
+use super::own_accounts::OwnAccounts;
 use super::request::{PageAnswer, PageRequest, screen};
 use crate::error::ApiResult;
 use crate::widgets::bar::Bar;
-use crate::widgets::job_table::JobTable;
 use crate::widgets::plot::{Layer, Plot, RangePicker};
 use crate::widgets::state::Badge;
 use crate::widgets::text::{agree, counted, number, percent};
@@ -26,8 +24,8 @@ const PLOT_POINTS: u32 = 180;
 #[derive(Template)]
 #[template(path = "overview.html")]
 struct OverviewPage {
-    /// Present for a submitter.
-    own: Option<OwnJobs>,
+    /// Present for a tenant.
+    own: Option<OwnAccounts>,
     headline: String,
     site: String,
     classes: Vec<ClassBar>,
@@ -36,12 +34,6 @@ struct OverviewPage {
     attention: AttentionList,
     ranges: RangePicker,
     plots: [Plot; 2],
-}
-
-struct OwnJobs {
-    headline: String,
-    jobs: JobTable,
-    accounts: AccountTable,
 }
 
 struct ClassBar {
@@ -71,10 +63,10 @@ struct LoanArrow {
 pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     let now = request.now;
     let ranges = RangePicker::new(request.parameters.text("range"), "/", &[])?;
-    let is_submitter = request.user.role == UserRole::Submitter;
+    let is_tenant = request.user.role == UserRole::Submitter || !request.user.sees_all_accounts;
     let client = request.client();
     let site = client.call(rpc::SiteOverview, &SiteOverviewQuery::default()).await?;
-    let limit = if is_submitter { OWN_JOBS_LISTED } else { 0 };
+    let limit = if is_tenant { OWN_JOBS_LISTED } else { 0 };
     let jobs = client
         .call(rpc::JobOverview, &JobOverviewQuery { limit, ..JobOverviewQuery::default() })
         .await?;
@@ -92,12 +84,8 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
         .for_each(|it| attention.add_store(it));
     jobs.longest_wait.iter().for_each(|job| attention.add_longest_wait(job, now));
     let mut own = None;
-    if is_submitter {
-        own = Some(OwnJobs {
-            headline: jobs::headline(jobs.counts, "job"),
-            jobs: JobTable::new(&jobs.rows, now),
-            accounts: AccountTable::of_user(request).await?,
-        });
+    if is_tenant {
+        own = Some(Box::pin(OwnAccounts::read(request, jobs)).await?);
     }
     let name = request.server.site.as_str();
     let page = OverviewPage {

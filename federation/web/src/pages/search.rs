@@ -2,20 +2,13 @@
 
 use askama::Template;
 use specs::id::{JobId, NodeId};
-use specs::wire::client::{JobOverviewQuery, SiteOverviewQuery};
-use specs::wire::method::rpc;
 
-use super::accounts;
 use super::request::{PageAnswer, PageRequest, screen};
-use crate::error::{ApiError, ApiResult};
+use crate::api::overview::SearchMatches;
+use crate::error::ApiResult;
 use crate::widgets::job_table::JobTable;
 use crate::widgets::layout::redirect;
 use crate::widgets::text::{counted, link};
-
-const JOBS_LISTED: u32 = 20;
-const ACCOUNTS_LISTED: usize = 100;
-/// No name is longer.
-const TEXT_BYTES_MAX: usize = 255;
 
 #[derive(Template)]
 #[template(path = "search.html")]
@@ -31,31 +24,15 @@ struct SearchPage<'a> {
 
 pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     let text = request.parameters.text("q").to_owned();
-    if text.len() > TEXT_BYTES_MAX {
-        return Err(ApiError::invalid(format!(
-            "the search text has more than {TEXT_BYTES_MAX} bytes"
-        )));
-    }
     // The job's own page also finds it in the archive.
     if let Ok(id) = text.parse::<JobId>() {
         return Ok(PageAnswer::Data(redirect(&format!("/jobs/{id}"))));
     }
-    // `sweep[3]` and `dgx7/0` are found by their array and by their node.
-    let job_text = text.split('[').next().unwrap_or_default().to_owned();
-    let node_text = text.split('/').next().unwrap_or_default().to_ascii_lowercase();
-    let query =
-        JobOverviewQuery { text: job_text, limit: JOBS_LISTED, ..JobOverviewQuery::default() };
-    let jobs = request.client().call(rpc::JobOverview, &query).await?;
-    let site = request
-        .client()
-        .call(rpc::SiteOverview, &SiteOverviewQuery { with_map: false, node_text })
-        .await?;
-    let names = accounts::read(request).await?.into_iter().map(|view| view.account.to_string());
-    let names = names.filter(|name| name.contains(&text.to_ascii_lowercase()));
-    let accounts: Vec<String> = names.take(ACCOUNTS_LISTED).collect();
+    let SearchMatches { job_text, jobs, nodes, accounts } =
+        SearchMatches::read(request.client(), &text, 0).await?;
     let counts = [
         (jobs.counts.total(), "job"),
-        (u32::try_from(site.found_nodes.len()).unwrap_or(u32::MAX), "node"),
+        (u32::try_from(nodes.len()).unwrap_or(u32::MAX), "node"),
         (u32::try_from(accounts.len()).unwrap_or(u32::MAX), "account"),
     ];
     let found = counts.into_iter().filter(|(count, _)| *count > 0);
@@ -67,8 +44,8 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
             _ => format!("“{text}” matches {}.", found.join(", ")),
         },
         jobs: JobTable::new(&jobs.rows, request.now),
-        all_jobs: jobs.has_more.then(|| link("/jobs", &[("q", &query.text)])),
-        nodes: &site.found_nodes,
+        all_jobs: jobs.has_more.then(|| link("/jobs", &[("q", &job_text)])),
+        nodes: &nodes,
         accounts,
     };
     screen("Search", &page)

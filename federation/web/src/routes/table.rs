@@ -12,17 +12,21 @@ use federation_client::documents::job::{JobDocument, JobListDocument};
 use federation_client::documents::job_files::JobFileDocument;
 use federation_client::documents::lending::{GrantDocument, LoanDocument};
 use federation_client::documents::node::NodeDocument;
+use federation_client::documents::overview::{NodeJobDocument, OverviewDocument};
+use federation_client::documents::price::{CreditDocument, TenantPriceDocument};
 use federation_client::documents::pushed_set::PushedSetDocument;
 use federation_client::documents::quota::QuotaDocument;
 use federation_client::documents::reservation::ReservationDocument;
 use federation_client::documents::secret::SecretDocument;
 use federation_client::documents::site::SiteDocument;
+use federation_client::documents::store::StoreDocument;
+use federation_client::documents::usage::{JobUsageDocument, UsageRowDocument};
 use federation_client::documents::user::PrincipalDocument;
 use federation_client::documents::why::JobWhyDocument;
 use futures::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use crate::api::{events, files, jobs, rerun, secrets, site, submit, tokens};
+use crate::api::{events, files, jobs, overview, rerun, secrets, site, submit, tokens, usage};
 use crate::error::ApiResult;
 use crate::request::ApiRequest;
 
@@ -97,6 +101,16 @@ const NODE: Parameter =
     parameter("node", ParameterKind::Text, "Only the files from this node of a gang.");
 const SECRET_ACCOUNT: Parameter =
     parameter("account", ParameterKind::Text, "The secret's account; the caller's by default.");
+const JOB_ACCOUNT: Parameter =
+    parameter("account", ParameterKind::Text, "Only jobs of this account and its subaccounts.");
+const USAGE_USER: Parameter = parameter("user", ParameterKind::Text, "Only jobs of this user.");
+const MONTH: Parameter =
+    parameter("month", ParameterKind::Text, "As `2026-12`, in UTC; this month by default.");
+const GROUPING: Parameter = parameter(
+    "by",
+    ParameterKind::Text,
+    "The rows: `account` (the default), `user`, `job`, `peer` or `label:NAME`.",
+);
 const CHECKPOINT: Parameter = parameter(
     "checkpoint",
     ParameterKind::Flag,
@@ -114,11 +128,7 @@ pub(crate) static ROUTES: &[Route] = &[
             parameter("archived", ParameterKind::Flag, "List archived jobs, newest first."),
             parameter("state", ParameterKind::Texts, "Only jobs in these states."),
             LABEL,
-            parameter(
-                "account",
-                ParameterKind::Text,
-                "Only jobs of this account and its subaccounts.",
-            ),
+            JOB_ACCOUNT,
             parameter("submitter", ParameterKind::Text, "Only jobs that this user submitted."),
             parameter(
                 "each",
@@ -537,5 +547,123 @@ pub(crate) static ROUTES: &[Route] = &[
         body: RouteBody::None,
         answer: RouteAnswer::Document("Principal", schema::<PrincipalDocument>),
         handler: |request| Box::pin(site::whoami(request)),
+    },
+    Route {
+        id: "getJobUsage",
+        method: Method::GET,
+        path: "/jobs/{job}/usage",
+        summary: "Show the cost and the goodput of a job or an array, as `job usage`",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::Document("JobUsage", schema::<JobUsageDocument>),
+        handler: |request| Box::pin(usage::of_job(request)),
+    },
+    Route {
+        id: "getJobHistory",
+        method: Method::GET,
+        path: "/jobs/{job}/history",
+        summary: "Show the utilization and the memory of a job's GPUs over time",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::Document("History", schema::<HistoryDocument>),
+        handler: |request| Box::pin(usage::job_history(request)),
+    },
+    Route {
+        id: "getUsage",
+        method: Method::GET,
+        path: "/usage",
+        summary: "Sum up the usage of a month, as `usage report`",
+        query: &[GROUPING, MONTH, JOB_ACCOUNT, USAGE_USER],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("UsageList", schema::<UsageRowDocument>),
+        handler: |request| Box::pin(usage::report(request)),
+    },
+    Route {
+        id: "downloadUsage",
+        method: Method::GET,
+        path: "/usage/report.csv",
+        summary: "Download the sums of a month, as `usage report -o csv`",
+        query: &[GROUPING, MONTH, JOB_ACCOUNT, USAGE_USER],
+        body: RouteBody::None,
+        answer: RouteAnswer::Stream(&["text/csv"]),
+        handler: |request| Box::pin(usage::report_csv(request)),
+    },
+    Route {
+        id: "exportUsage",
+        method: Method::GET,
+        path: "/usage/export.csv",
+        summary: "Download the records of a month in the format FOCUS 1.2, as `usage export`",
+        query: &[
+            MONTH,
+            JOB_ACCOUNT,
+            USAGE_USER,
+            parameter("lent", ParameterKind::Flag, "The records of guests in place of own jobs."),
+        ],
+        body: RouteBody::None,
+        answer: RouteAnswer::Stream(&["text/csv"]),
+        handler: |request| Box::pin(usage::export(request)),
+    },
+    Route {
+        id: "listPrices",
+        method: Method::GET,
+        path: "/prices",
+        summary: "List the prices that tenants pay, as `usage price ls`",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("TenantPriceList", schema::<TenantPriceDocument>),
+        handler: |request| Box::pin(usage::prices(request)),
+    },
+    Route {
+        id: "listCredits",
+        method: Method::GET,
+        path: "/credits",
+        summary: "List credits, as `usage credit ls`",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("CreditList", schema::<CreditDocument>),
+        handler: |request| Box::pin(usage::credits(request)),
+    },
+    Route {
+        id: "listStores",
+        method: Method::GET,
+        path: "/stores",
+        summary: "List stores, as `store ls`",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("StoreList", schema::<StoreDocument>),
+        handler: |request| Box::pin(overview::stores(request)),
+    },
+    Route {
+        id: "getOverview",
+        method: Method::GET,
+        path: "/overview",
+        summary: "Count the site's GPUs by use, and its loans",
+        query: &[parameter("map", ParameterKind::Flag, "Include the state of each GPU.")],
+        body: RouteBody::None,
+        answer: RouteAnswer::Document("Overview", schema::<OverviewDocument>),
+        handler: |request| Box::pin(overview::site(request)),
+    },
+    Route {
+        id: "listNodeJobs",
+        method: Method::GET,
+        path: "/nodes/{node}/jobs",
+        summary: "List the jobs on a node, with their GPUs",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("NodeJobList", schema::<NodeJobDocument>),
+        handler: |request| Box::pin(overview::node_jobs(request)),
+    },
+    Route {
+        id: "search",
+        method: Method::GET,
+        path: "/search",
+        summary: "Find jobs, nodes and accounts",
+        query: &[
+            parameter("q", ParameterKind::Text, "A part of a name, or the beginning of an id."),
+            parameter("before", ParameterKind::Number, "The `before` of the previous answer."),
+        ],
+        body: RouteBody::None,
+        answer: RouteAnswer::Document("Search", schema::<overview::SearchDocument>),
+        handler: |request| Box::pin(overview::search(request)),
     },
 ];

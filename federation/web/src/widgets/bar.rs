@@ -3,6 +3,7 @@
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use specs::usage::Budget;
 use specs::wire::client::{JobCounts, JobGroup};
 
 use super::text::number;
@@ -51,6 +52,12 @@ impl Bar {
         ];
         let add = groups.into_iter();
         add.fold(Self::with_legend(), |bar, it| bar.part(it.as_str(), it.as_str(), counts.get(it)))
+    }
+
+    pub(crate) fn of_budget(budget: &Budget) -> Self {
+        let used = u32::try_from(budget.used_percent()).unwrap_or(u32::MAX).min(100);
+        let colour = if budget.is_spent() { "failed" } else { "own" };
+        Self::default().part(colour, "% used", used).part("free", "% left", 100 - used)
     }
 
     fn description(&self) -> String {

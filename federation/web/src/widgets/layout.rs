@@ -103,6 +103,7 @@ impl<'a> Layout<'a> {
         let mut links = vec![
             ("/", "Overview"),
             ("/jobs", "Jobs"),
+            ("/usage", "Usage"),
             ("/gpus", "GPUs"),
             ("/accounts", "Accounts"),
         ];

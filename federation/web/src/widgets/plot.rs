@@ -84,9 +84,20 @@ impl Plot {
         history: &HistoryView,
         layers: &[Layer],
     ) -> Self {
+        Self::reaching(0, id, title, history, layers)
+    }
+
+    /// A plot whose axis ends at `top_min` or above.
+    pub(crate) fn reaching(
+        top_min: u64,
+        id: &'static str,
+        title: &'static str,
+        history: &HistoryView,
+        layers: &[Layer],
+    ) -> Self {
         let sampled = &history.is_sampled;
         let totals = (0..sampled.len()).map(|at| layers.iter().map(|it| it.milli[at]).sum::<u64>());
-        let top = round_up(totals.max().unwrap_or(0).div_ceil(1_000));
+        let top = round_up(totals.max().unwrap_or(0).div_ceil(1_000).max(top_min));
         let newest = sampled.iter().rposition(|is_sampled| *is_sampled);
         let mut lower = vec![0; sampled.len()];
         let mut areas = Vec::new();

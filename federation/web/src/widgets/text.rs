@@ -8,7 +8,25 @@ use specs::unit::{Millis, Timestamp};
 
 /// `12,500`.
 pub(crate) fn number(value: impl Into<u64>) -> String {
-    let mut text = value.into().to_string();
+    with_separators(value.into().to_string())
+}
+
+/// `12,500.25`. An amount below 0.01 keeps its decimals, so that it does not read as nothing.
+pub(crate) fn amount(value: f64) -> String {
+    if value != 0.0 && value.abs() < 0.01 {
+        return value.to_string();
+    }
+    let text = format!("{:.2}", value.abs());
+    let (whole, cents) = text.split_once('.').unwrap_or_default();
+    format!("{}{}.{cents}", if value < 0.0 { "-" } else { "" }, with_separators(whole.into()))
+}
+
+/// `None` stands for usage without a price.
+pub(crate) fn euros(value: Option<f64>) -> String {
+    value.map_or_else(|| "No price".into(), |value| format!("{}\u{a0}EUR", amount(value)))
+}
+
+fn with_separators(mut text: String) -> String {
     for position in (1..text.len()).rev().skip(2).step_by(3) {
         text.insert(position, ',');
     }
@@ -114,6 +132,12 @@ mod tests {
     fn numbers_have_separators() {
         let numbers = [0_u32, 999, 1_000, 100_000, 1_234_567].map(number);
         assert_eq!(numbers, ["0", "999", "1,000", "100,000", "1,234,567"]);
+    }
+
+    #[test]
+    fn amounts_have_cents_unless_that_hides_them() {
+        let amounts = [0.0, 0.000_42, 0.5, 999.999, -123_456.781].map(amount);
+        assert_eq!(amounts, ["0.00", "0.00042", "0.50", "1,000.00", "-123,456.78"]);
     }
 
     #[test]

@@ -19,6 +19,11 @@ const ROUTES: &str = "
 /jobs/sweep[1] | job show sweep[1]
 /jobs/sweep[0]/files | job files ls sweep[0]
 /jobs/guest/why | job why guest
+/jobs/sweep/usage | job usage sweep
+/usage?month=2020-01 | usage report --month 2020-01
+/prices | usage price ls
+/credits | usage credit ls
+/stores | store ls
 /nodes | node ls
 /nodes/b1 | node show b1
 /gpus | gpu ls
@@ -133,6 +138,8 @@ fn bad_requests_get_their_status_and_leave_no_job() {
         ("/jobs?state=walking", "walking"),
         ("/jobs?label=x", "`label`"),
         ("/nodes?cursor=jobs-00", "`cursor`"),
+        ("/usage?month=2026-13", "YYYY-MM"),
+        ("/usage/report.csv?by=colour", "`by`"),
         ("/nodes/%ff", "UTF-8"),
         ("/jobs/x/logs?offset=1&tail=1", "`offset`"),
         ("/jobs/x/files/a/%2e%2e/b", "`path`"),
