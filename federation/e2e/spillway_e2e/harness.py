@@ -270,11 +270,11 @@ class Site(Client):
         self.nodes.append(Daemon(self, name, command))
         self.wait_until(f"{name} is ready", lambda: self.node_states().get(name) == "ready")
 
-    def add_emulated_node(self, name: str) -> None:
+    def add_emulated_node(self, name: str, gpu_settings: str = "") -> None:
         """Starts a node with one GPU of the emulator in `lib`. Its kernel log is `NAME.kernel`."""
         base = self.directory / name
         base.with_suffix(".token").write_text(self.run("node", "enroll", name))
-        base.with_suffix(".toml").write_text(f'[[gpu]]\nuuid = "{name}"\nmemory_kib = 128\nsms = 3\n')
+        base.with_suffix(".toml").write_text(f'[[gpu]]\nuuid = "{name}"\nmemory_kib = 128\nsms = 3\n{gpu_settings}')
         base.with_suffix(".kernel").touch()
         emulator = ["env", f"LD_LIBRARY_PATH={self.directory}/lib", f"SPILLWAY_EMULATOR={base}.toml"]
         flags = [f"--dir={base}", f"--token-file={base}.token", f"--kernel-log={base}.kernel", "--burn-in-seconds=0"]

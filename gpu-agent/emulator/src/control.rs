@@ -45,6 +45,8 @@ pub struct Gpu {
     pub watts: Option<u16>,
     /// A constant utilization, in percent.
     pub utilization: Option<u32>,
+    /// A constant figure for its used memory. It may exceed the memory that is emulated.
+    pub used_mib: Option<u32>,
     #[serde(rename = "fault")]
     pub faults: Vec<Fault>,
 }
@@ -63,6 +65,7 @@ impl Default for Gpu {
             ecc: true,
             watts: None,
             utilization: None,
+            used_mib: None,
             faults: Vec::new(),
         }
     }

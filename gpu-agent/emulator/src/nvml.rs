@@ -277,8 +277,10 @@ pub unsafe extern "C" fn nvmlDeviceGetMemoryInfo_v2(
     with_gpu(device, |gpu, _| {
         let version = 2 << 24;
         let total = gpu.bytes();
+        let used = u64::from(gpu.used_mib.unwrap_or(0)) << 20;
+        let free = total.saturating_sub(used);
         // SAFETY: the library's contract.
-        unsafe { put(out, MemoryInfo { version, total, reserved: 0, free: total, used: 0 }) }
+        unsafe { put(out, MemoryInfo { version, total, reserved: 0, free, used }) }
     })
 }
 

@@ -105,9 +105,9 @@ class PlotSample:
     value: float
 
 
-def plot_samples(page: Page) -> list[PlotSample]:
-    """The samples of the overview's plot of GPUs, without its gaps. Their value is the GPUs of own jobs."""
-    text = page.evaluate('document.querySelector("#gpu-plot [data-points]")?.dataset.points')
+def plot_samples(page: Page, plot: str = "gpu-plot") -> list[PlotSample]:
+    """The samples of a plot, without its gaps. On the overview, their value is the GPUs of own jobs."""
+    text = page.evaluate(f'document.querySelector("#{plot} [data-points]")?.dataset.points')
     if text is None:
         return []
     points = json.loads(text)

@@ -227,10 +227,14 @@ impl<'a> JobPage<'a> {
     }
 }
 
+/// The address at this server, where the user is signed in, or else at another.
 fn address(request: &PageRequest, shown: &ShownJobs, view: &JobView) -> Option<String> {
+    let Some(domain) = &request.server.apps_domain else {
+        return view.url.starts_with("http").then(|| view.url.clone());
+    };
     let account = job::account(view).parse().ok()?;
     let endpoint = shown.spec.expose.as_ref()?.endpoint(account, &view.submitter)?;
-    Some(request.server.apps_domain.as_ref()?.origin(endpoint.label().as_str()))
+    Some(domain.origin(endpoint.label().as_str()))
 }
 
 fn headline(view: &JobView, name: &str, now: Timestamp) -> String {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use axum::http::Extensions;
 use federation_client::documents::usage::{RowMoney, UsageDocument};
 use federation_client::usage::UsageRows;
 use federation_client::{BUDGET, Client};
@@ -39,11 +40,18 @@ pub(super) async fn read(request: &mut PageRequest, query: UsageQuery) -> Pendin
     if caches.usage_reads.get(&key, begun).is_some() {
         return previous;
     }
+    // The task may outlive the request, so it counts for the tenant by itself.
+    let guard =
+        match request.server.access.limits.admit(&request.session.tenant, &Extensions::new()) {
+            Ok(guard) => guard,
+            Err(error) => return previous.or(Some(Err(error))),
+        };
     caches.usage_reads.insert(key.clone(), (), begun, PAUSE_MAX);
     let (sender, receiver) = oneshot::channel();
     let clock = env.clock.clone();
     env.spawn(async move {
         let sums = Box::pin(sum_up(client, query)).await;
+        drop(guard);
         let now = clock.now();
         let factor = if sums.is_ok() { PAUSE_FACTOR } else { 0 };
         let pause = now.since(begun).times(factor).min(PAUSE_MAX);
