@@ -107,6 +107,7 @@ const SOURCES: &[&str] = &[
     "wire/client/controller",
     "wire/client/cost",
     "wire/client/data_sets",
+    "wire/client/endpoint_key",
     "wire/client/enrolment",
     "wire/client/files",
     "wire/client/gpu",

@@ -262,6 +262,8 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RemoveUser(it) => access::users::remove(state, fx, it),
         Command::AddUserToken(it) => access::keys::add_token(state, fx, it),
         Command::CreateApiToken(it) => access::api_tokens::create(state, fx, it),
+        Command::AddEndpointKey(it) => access::endpoint_keys::add(state, it),
+        Command::RemoveEndpointKey(it) => access::endpoint_keys::remove(state, fx, it),
         Command::SetTokenLimit(it) => access::api_tokens::set_limit(state, it),
         Command::ForgetExpiredTokens(it) => access::expired_tokens::forget(state, fx, it),
         Command::RevokeUserKey(it) => access::keys::revoke_user_key(state, fx, it),

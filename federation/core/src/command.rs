@@ -6,6 +6,7 @@ mod api_tokens;
 mod authority;
 mod blame;
 mod buckets;
+mod endpoint_keys;
 mod engine;
 mod files;
 mod image;
@@ -55,6 +56,7 @@ pub use api_tokens::*;
 pub use authority::*;
 pub(crate) use blame::*;
 pub use buckets::*;
+pub use endpoint_keys::*;
 pub use engine::*;
 pub use files::*;
 pub use image::*;
@@ -924,6 +926,8 @@ specs::choice! {
         1350 => CreateApiToken(CreateApiToken),
         1351 => SetTokenLimit(SetTokenLimit),
         1352 => ForgetExpiredTokens(ForgetExpiredTokens),
+        1730 => AddEndpointKey(AddEndpointKey),
+        1731 => RemoveEndpointKey(RemoveEndpointKey),
         1420 => RecordPeerKeys(RecordPeerKeys),
         1421 => ResealCredential(ResealCredential),
         1560 => SetPrices(SetPrices),

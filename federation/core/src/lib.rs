@@ -61,6 +61,7 @@ pub use command::{
     SetLink, SetPriorities, SetQuota, SetSite, SetTimeLimit, SetTrust, SetVersion, SetWeights,
     SuspectNode, SuspectPeer, WithdrawLoans,
 };
+pub use command::{AddEndpointKey, RemoveEndpointKey};
 pub use command::{
     AddUser, AddUserToken, Audited, Committed, CountedRefusal, MergeRevocations, NewToken,
     RecordKey, RecordPeerRevocations, RecordRefusals, RedeemLogin, RefusedRequest, RemoveUser,
@@ -117,6 +118,7 @@ pub use rules::authority::{check_rotation, is_key_listed, member_keys};
 pub use rules::buckets::endpoints::check_buckets;
 pub use rules::credentials::check_secrets;
 pub use rules::data_sets::default_data_owner;
+pub use rules::endpoint_keys::endpoint_visitor;
 pub use rules::files::access::{FolderCaller, check_list, check_read, check_write};
 pub use rules::files::cached_copies::{CacheCheck, check_hosted_copies};
 pub use rules::files::copies::select_dropped_copies;
@@ -156,7 +158,7 @@ pub use rules::successors::inherit_from_parent;
 pub use specs::job::packed::PackedSpec;
 pub use state::Sponsor;
 pub use state::access::{
-    AccessHead, ChainHash, FIRST_ADMIN, FormerName, KeyHolder, KeyRecord, User,
+    AccessHead, ChainHash, EndpointKey, FIRST_ADMIN, FormerName, KeyHolder, KeyRecord, User,
 };
 pub use state::authority::{FormerKey, SiteAuthority};
 pub use state::buckets::{BucketTask, BucketTry, JobResidency};
@@ -200,6 +202,7 @@ pub use view::client::{
 };
 pub use view::copies::{last_live_copies, mark_single_copies};
 pub use view::credentials::{registry_login_view, registry_login_views, secret_view, secret_views};
+pub use view::endpoint_keys::endpoint_key_views;
 pub use view::endpoints::{endpoint_replicas, endpoint_views, explain_wait};
 pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};

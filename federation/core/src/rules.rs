@@ -10,6 +10,7 @@ pub(crate) mod cpu_jobs;
 pub(crate) mod credentials;
 pub(crate) mod data_sets;
 pub(crate) mod elastic;
+pub(crate) mod endpoint_keys;
 pub(crate) mod engine_limits;
 pub(crate) mod engines;
 pub(crate) mod files;

@@ -278,6 +278,8 @@ specs::message! {
         1562 => credits: Table<CreditKey, AccountCredit>,
         /// Empty below [`ClusterVersion::BILLING`].
         1590 => closes: Table<SiteId, PeerCloses>,
+        /// Empty below [`ClusterVersion::ENDPOINTS`].
+        1730 => endpoint_keys: Table<KeyId, access::EndpointKey>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -287,7 +289,7 @@ specs::message! {
 specs::collections! {
     AgreedState: jobs, requests, nodes, leases, guests, grants, held, peers, tokens, controllers,
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
-    reservation_meters,
+    reservation_meters, endpoint_keys,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
     batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits, pushed_sets,
     endpoints, open_bucket_tasks, ended_bucket_tasks, former_names, prices, restored_prices, credits,
@@ -425,6 +427,7 @@ impl Default for State {
             authority: OrDefault::default(),
             sso: OrDefault::default(),
             former_names: Table::default(),
+            endpoint_keys: Table::default(),
             engines: Table::default(),
             node_requests: Table::default(),
             last_node_request: NodeRequestId(0),

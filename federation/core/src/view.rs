@@ -9,6 +9,7 @@ pub(crate) mod credentials;
 mod deadline;
 mod dependency;
 mod elastic;
+pub(crate) mod endpoint_keys;
 pub(crate) mod endpoints;
 mod engine;
 pub(crate) mod files;

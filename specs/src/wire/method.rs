@@ -430,6 +430,18 @@ methods! {
         Client Read Reads Leader 4_096 10_000 ENDPOINTS;
     1703 ExposedAnnounce "exposed.announce" (AppsAddress -> Empty)
         Client Identify Reads Leader 4_096 10_000 ENDPOINTS;
+    1730 EndpointKeyAdd "endpoint-key.add" (EndpointKeyAdd -> EndpointKeyView)
+        Client ManageJobs Changes Leader 4_096 10_000 ENDPOINTS;
+    1731 EndpointKeyList "endpoint-key.list" (Empty -> EndpointKeyViews)
+        Client Read Reads Leader 4_096 10_000 ENDPOINTS;
+    1732 EndpointKeyRemove "endpoint-key.remove" (EndpointKeyRemove -> Empty)
+        Client ManageJobs Changes Leader 4_096 10_000 ENDPOINTS;
+    1733 ExposedSignIn "exposed.sign-in" (EndpointCredential -> Empty)
+        Client ManageJobs Changes Leader 4_096 10_000 ENDPOINTS;
+    1734 ExposedSignOut "exposed.sign-out" (Empty -> Empty)
+        Client Read Changes Leader 4_096 10_000 ENDPOINTS;
+    1735 ExposedVisitors "exposed.visitors" (VisitorQuery -> EndpointVisitors)
+        Client Identify Reads Leader 0x1_0000 10_000 ENDPOINTS;
     // Buckets.
     980 EndpointAdd "endpoint.add" (EndpointAdd -> Empty)
         Client Administer Changes Leader 0x1_0000 10_000 DATA;

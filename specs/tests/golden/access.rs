@@ -2,6 +2,7 @@
 
 use specs::codec::Blob;
 use specs::id::{CallId, ControllerId, KeyId, Revision, UserId};
+use specs::job::expose::EndpointId;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{self, AuditDefectKind, KeyKind, UserRole};
 use specs::wire::method::Method;
@@ -17,6 +18,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(user_views());
     all.extend(credentials());
     all.extend(api_tokens());
+    all.extend(endpoint_keys());
     all.extend(audit_log());
     all.extend(revocations());
     all
@@ -249,6 +251,39 @@ fn api_tokens() -> Vec<Sample> {
             ttl_max: Millis(9),
             ttl_default: Millis(8),
         }),
+    ]
+}
+
+fn endpoint_keys() -> Vec<Sample> {
+    let endpoint =
+        EndpointId { account: account(), name: "chat".parse().unwrap(), user: Some(user()) };
+    let credential = client::EndpointCredential { label: endpoint.label(), digest: Blob(vec![1]) };
+    let visitor = client::EndpointVisitor { id: credential.id(), user: user(), enters_all: true };
+    let view = client::EndpointKeyView {
+        id: KEY,
+        endpoint: endpoint.clone(),
+        name: "shop".into(),
+        user: user(),
+        created_at: Timestamp(12),
+        expires_at: Some(Timestamp(17)),
+        refusal: "expired".into(),
+        enters_all: true,
+    };
+    vec![
+        sample(&credential),
+        sample(&visitor),
+        sample(&view),
+        sample(&client::EndpointKeyAdd {
+            endpoint: endpoint.name,
+            account: Some(account()),
+            digest: Blob(vec![1]),
+            name: "shop".into(),
+            ttl: Some(Millis(5)),
+        }),
+        sample(&client::EndpointKeyRemove { key: KEY }),
+        sample(&client::EndpointKeyViews { revision: Revision(3), keys: vec![view] }),
+        sample(&client::VisitorQuery { ids: vec![KEY] }),
+        sample(&client::EndpointVisitors { visitors: vec![visitor] }),
     ]
 }
 

@@ -486,6 +486,8 @@ impl World {
             | Command::RemoveUser(_)
             | Command::AddUserToken(_)
             | Command::CreateApiToken(_)
+            | Command::AddEndpointKey(_)
+            | Command::RemoveEndpointKey(_)
             | Command::SetTokenLimit(_)
             | Command::ForgetExpiredTokens(_)
             | Command::RevokeUserKey(_)

@@ -144,20 +144,31 @@ fn login_key(
     key_of(request, state, registry_host(registry).map_err(invalid)?, account)
 }
 
-/// The account is chosen and checked as for a job.
 fn key_of(
     request: &ClientRequest,
     state: &State,
     name: String,
     account: Option<&AccountId>,
 ) -> Result<CredentialKey, Fault> {
-    let account = request.principal()?.account_for(state, account)?;
-    let account = account.unwrap_or_else(|| account_of(&request.user()));
-    Ok(CredentialKey { account, name })
+    Ok(CredentialKey { account: select_account(request, state, account)?, name })
+}
+
+/// The account is chosen and checked as for a job.
+pub(super) fn select_account(
+    request: &ClientRequest,
+    state: &State,
+    named: Option<&AccountId>,
+) -> Result<AccountId, Fault> {
+    let account = request.principal()?.account_for(state, named)?;
+    Ok(account.unwrap_or_else(|| account_of(&request.user())))
 }
 
 /// Refuses an account that no job could name, so that a typing error is noticed.
-fn check_account(request: &ClientRequest, state: &State, account: &AccountId) -> Result<(), Fault> {
+pub(super) fn check_account(
+    request: &ClientRequest,
+    state: &State,
+    account: &AccountId,
+) -> Result<(), Fault> {
     let is_known = account.is_within(&account_of(&request.user()))
         || account.line().any(|ancestor| state.quotas.contains(&ancestor))
         || state.quotas.keys().any(|known| known.is_within(account));

@@ -13,11 +13,11 @@ use specs::wire::method::{Method, Rpc, rpc};
 
 use super::{
     agent, api_tokens, audit, authority, backup, buckets, burn_in, cached_copies, controller,
-    credentials, data_sets, enrol, events, exposed, files, invitation, job, job_check, job_status,
-    lending, listing, login, logs, maintenance, network_check, notebooks, notifications, output,
-    output_copies, overview, peer, peer_probe, prices, quota, recovered, renew, reserve, restart,
-    script_change, script_list, sessions, settings, signals, site, sso, store_requests, stores,
-    submit, upgrade, usage, user,
+    credentials, data_sets, endpoint_keys, enrol, events, exposed, files, invitation, job,
+    job_check, job_status, lending, listing, login, logs, maintenance, network_check, notebooks,
+    notifications, output, output_copies, overview, peer, peer_probe, prices, quota, recovered,
+    renew, reserve, restart, script_change, script_list, sessions, settings, signals, site, sso,
+    store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, key_rotation, list_exchange, members};
 use crate::history;
@@ -68,6 +68,12 @@ pub(super) async fn dispatch(
         ApiTokenCreate(body) => Box::pin(api_tokens::create(shared, request, body)).await,
         ApiTokenList(Empty {}) => api_tokens::list(shared, request).await,
         ApiTokenRevoke(body) => Box::pin(api_tokens::revoke(shared, request, body)).await,
+        EndpointKeyAdd(body) => Box::pin(endpoint_keys::add(shared, request, body)).await,
+        EndpointKeyList(Empty {}) => endpoint_keys::list(shared, request).await,
+        EndpointKeyRemove(body) => Box::pin(endpoint_keys::remove(shared, request, body)).await,
+        ExposedSignIn(body) => Box::pin(endpoint_keys::sign_in(shared, request, body)).await,
+        ExposedSignOut(Empty {}) => Box::pin(endpoint_keys::sign_out(shared, request)).await,
+        ExposedVisitors(body) => endpoint_keys::visitors(shared, request, body).await,
         UserToken(body) => user::add_token(shared, request, body).await,
         SsoShow(Empty {}) => sso::show(shared, request).await,
         SsoSet(body) => Box::pin(sso::set(shared, request, body)).await,

@@ -39,6 +39,7 @@ mod credentials;
 mod data_sets;
 mod dependencies;
 mod dispatch;
+mod endpoint_keys;
 mod enrol;
 mod events;
 mod exposed;

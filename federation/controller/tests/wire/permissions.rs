@@ -11,13 +11,14 @@ use crate::site::{Site, call, call_raw};
 use crate::users::{HOUR, no_change, stale};
 
 // The expected rights are spelled out here, so that a change of the product's table fails.
-const ANY_USER: &str = "job.serve exposed.show exposed.announce \
+const ANY_USER: &str = "job.serve exposed.show exposed.announce exposed.visitors \
     user.whoami stale.read sso.show";
 const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.count node.list \
     gpu.list health-limits.show site.list site.show grant.list loan.list capacity.show \
     controller.list controller.status upgrade.status quota.list reservation.list registry.list \
     secret.list data.list endpoint.list api-token.create api-token.list api-token.revoke \
     notebook.list \
+    endpoint-key.list exposed.sign-out \
     store.list files.list event.list job.overview site.overview node.show history.show \
     sso.sign-out usage.report script.list script.site price.list credit.list exposed.list job.history";
 const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.status usage.statement \
@@ -25,6 +26,7 @@ const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
     secret.set secret.remove script.change data.prepare data.commit data.change data.delete \
     import.start import.show files.export notebook.remove \
+    endpoint-key.add endpoint-key.remove exposed.sign-in \
     upload.prepare files.snapshot files.remove job.exec job.port-forward job.restart";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
     node.clear-failures notebook.set \

@@ -4,6 +4,7 @@ pub(crate) mod api_tokens;
 pub(crate) mod audit;
 mod audit_values;
 pub(crate) mod authority;
+pub(crate) mod endpoint_keys;
 pub(crate) mod expired_tokens;
 pub(crate) mod group_rights;
 mod job_calls;
@@ -77,6 +78,7 @@ fn check_scope(
 ) -> Result<(), Fault> {
     job_calls::check(state, principal, command, changed_jobs(command))?;
     api_tokens::check_scope(state, principal, command)?;
+    endpoint_keys::check_scope(state, principal, command)?;
     if let Command::AdmitJobs(admit) = command {
         return check_admission(state, principal, admit);
     }

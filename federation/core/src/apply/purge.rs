@@ -56,6 +56,8 @@ fn revoke_rights(state: &mut State, fx: &mut Effects, account: &AccountId) -> bo
     let mut revoked = users::withdraw_account(state, account);
     let identities = identities_within(state, account).filter_map(|it| identity_key(state, it));
     revoked.extend(identities.map(|key| Revoked::Key(RevokedKey { key })));
+    let keys = state.endpoint_keys.iter().filter(|(_, it)| it.endpoint.account.is_within(account));
+    revoked.extend(keys.map(|(key, _)| Revoked::Key(RevokedKey { key: *key })));
     let had_rights = was_mapped || !revoked.is_empty();
     revocations::revoke(state, fx, revoked, None);
     had_rights

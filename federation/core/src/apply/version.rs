@@ -156,6 +156,7 @@ impl Command {
             Self::CreateApiToken(_) | Self::SetTokenLimit(_) | Self::ForgetExpiredTokens(_) => {
                 ClusterVersion::KEY_ROTATION
             }
+            Self::AddEndpointKey(_) | Self::RemoveEndpointKey(_) => ClusterVersion::ENDPOINTS,
             Self::SetSecret(_) | Self::RemoveSecret(_) => ClusterVersion::TENANT_SEPARATION,
             Self::AddEndpoint(_)
             | Self::RemoveEndpoint(_)

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use specs::codec::Blob;
 use specs::id::{CallId, ControllerId, KeyId, NodeId, Revision, UnixName, UserId};
+use specs::job::expose::EndpointId;
 use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
@@ -84,6 +85,25 @@ specs::message! {
         /// [`ClusterVersion::KEY_ROTATION`], like the name.
         1350 => creator: Option<KeyId>,
         1351 => name: String,
+    }
+
+    /// A bearer key or a browser's pass. It enters one endpoint on behalf of its user.
+    pub struct EndpointKey {
+        1 => endpoint: EndpointId,
+        2 => user: UserId,
+        /// See [`User::created`].
+        3 => user_created: Revision,
+        /// The key, session or token with which the user has created it.
+        4 => creator: KeyId,
+        /// A pass is valid only while its creator is.
+        5 => is_pass: bool,
+        6 => name: String,
+        7 => created_at: Timestamp,
+        8 => expires_at: Option<Timestamp>,
+        /// It is a bearer key whose creator had the role admin.
+        9 => enters_all: bool,
+        /// The sponsor on which its creator depends.
+        10 => sponsor: Option<Sponsor>,
     }
 
     /// A BLAKE3 hash. It is stored inline because the state is cloned for every request.
@@ -179,6 +199,17 @@ impl State {
     #[must_use]
     pub fn is_revoked(&self, key: KeyId) -> bool {
         self.revoked_keys.contains(&key)
+    }
+
+    pub(crate) fn forget_endpoint_keys(
+        &mut self,
+        selects: impl Fn(&Self, KeyId, &EndpointKey) -> bool,
+    ) {
+        let selected = self.endpoint_keys.iter().filter(|(id, key)| selects(self, **id, key));
+        let ids: Vec<KeyId> = selected.map(|(id, _)| *id).collect();
+        for id in &ids {
+            self.agreed.endpoint_keys.remove(id);
+        }
     }
 
     /// The controllers that were removed since the last rotation, and so have the current key.

@@ -241,6 +241,7 @@ tables! {
     1561 => restored_prices: Plain,
     1562 => credits: Plain,
     1590 => closes: Plain,
+    1730 => endpoint_keys: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -25,7 +25,7 @@ pub(super) fn role_of(lab: &Lab, key: KeyId) -> Result<UserRole, FaultCode> {
     authenticate(&lab.site.state, key, lab.site.wall()).map(|it| it.role).map_err(|it| it.code)
 }
 
-fn send(lab: &mut Lab, key: KeyId, method: Method, command: Command) -> Reply {
+pub(super) fn send(lab: &mut Lab, key: KeyId, method: Method, command: Command) -> Reply {
     let request = Audited {
         actor: Actor { key: Some(key), ..Actor::default() },
         gateway: None,
@@ -54,13 +54,17 @@ fn commit(lab: &mut Lab, sender: KeyId, command: &CreateApiToken) -> Reply {
     send(lab, sender, Method::ApiTokenCreate, Command::CreateApiToken(command.clone()))
 }
 
-fn create(lab: &mut Lab, creator: KeyId, options: ApiTokenOptions) -> Result<KeyId, FaultCode> {
+pub(super) fn create(
+    lab: &mut Lab,
+    creator: KeyId,
+    options: ApiTokenOptions,
+) -> Result<KeyId, FaultCode> {
     let command = creation(lab, creator, options);
     let reply = commit(lab, creator, &command);
     if reply == Reply::Done { Ok(command.key) } else { Err(refused(reply)) }
 }
 
-fn revoke(lab: &mut Lab, sender: KeyId, user: &str, key: KeyId) -> Reply {
+pub(super) fn revoke(lab: &mut Lab, sender: KeyId, user: &str, key: KeyId) -> Reply {
     let command = RevokeUserKey { user: user.parse().unwrap(), key, call: Some(CallId(key.0)) };
     send(lab, sender, Method::ApiTokenRevoke, Command::RevokeUserKey(command))
 }
@@ -70,7 +74,7 @@ fn set_limit(lab: &mut Lab, days: u64) {
     assert_eq!(lab.site.apply(Command::SetTokenLimit(limit)), Reply::Done);
 }
 
-fn days(count: u64) -> ApiTokenOptions {
+pub(super) fn days(count: u64) -> ApiTokenOptions {
     ApiTokenOptions { ttl: Some(DAY.times(count)), ..ApiTokenOptions::default() }
 }
 

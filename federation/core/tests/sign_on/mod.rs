@@ -3,6 +3,7 @@
 
 mod api_tokens;
 mod audit;
+mod endpoint_keys;
 mod expired_tokens;
 mod exposed_jobs;
 mod lab;

@@ -98,11 +98,15 @@ pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateApiTok
         record.creator = Some(command.creator);
         record.name.clone_from(&command.options.name);
     }
-    if let Some(user) = state.agreed.users.get_mut(&addition.user) {
-        user.token_creations.retain(|created| is_recent(*created, command.at));
-        user.token_creations.push(command.at);
-    }
+    count_creation(state, &addition.user, command.at);
     Reply::Done
+}
+
+pub(super) fn count_creation(state: &mut State, name: &UserId, at: Timestamp) {
+    if let Some(user) = state.agreed.users.get_mut(name) {
+        user.token_creations.retain(|created| is_recent(*created, at));
+        user.token_creations.push(at);
+    }
 }
 
 fn plan(state: &State, command: &CreateApiToken) -> Result<AddUserToken, Fault> {
@@ -118,7 +122,7 @@ fn plan(state: &State, command: &CreateApiToken) -> Result<AddUserToken, Fault> 
         role: Some(select_role(&creator, user, command.options.role)?),
     };
     keys::check_token(state, &user.rights, &token)?;
-    check_name(&command.options.name)?;
+    check_name(&command.options.name, "token")?;
     check_valid_tokens(state, &creator.user, command)?;
     check_creations(&creator.user, user, command.at)?;
     Ok(AddUserToken { user: creator.user, token, at: command.at })
@@ -162,7 +166,7 @@ fn select_role(
     Ok(role)
 }
 
-fn check_name(name: &str) -> Result<(), Fault> {
+pub(super) fn check_name(name: &str, noun: &str) -> Result<(), Fault> {
     let is_plain = name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
     let is_ambiguous = name.starts_with(['-', '.']) || name.starts_with("key_");
     if is_plain && !is_ambiguous && name.len() <= NAME_BYTES_MAX {
@@ -172,7 +176,8 @@ fn check_name(name: &str) -> Result<(), Fault> {
         "use up to {NAME_BYTES_MAX} ASCII letters, digits, `-`, `_` and `.`, and do not begin \
          with `-`, `.` or `key_`"
     );
-    Err(Fault::new(FaultCode::InvalidArgument, "the token's name is not valid").with_hint(hint))
+    Err(Fault::new(FaultCode::InvalidArgument, format!("the {noun}'s name is not valid"))
+        .with_hint(hint))
 }
 
 fn check_valid_tokens(state: &State, user: &UserId, command: &CreateApiToken) -> Result<(), Fault> {
@@ -193,12 +198,13 @@ fn check_valid_tokens(state: &State, user: &UserId, command: &CreateApiToken) ->
     Ok(())
 }
 
-fn check_creations(name: &UserId, user: &User, at: Timestamp) -> Result<(), Fault> {
+pub(super) fn check_creations(name: &UserId, user: &User, at: Timestamp) -> Result<(), Fault> {
     if user.token_creations.iter().filter(|it| is_recent(**it, at)).count() < CREATIONS_MAX {
         return Ok(());
     }
     let message = format!(
-        "{name} has created {CREATIONS_MAX} tokens in {CREATION_DAYS} days, which is the limit"
+        "{name} has created {CREATIONS_MAX} tokens and keys in {CREATION_DAYS} days, which is \
+         the limit"
     );
     Err(Fault::new(FaultCode::Conflict, message)
         .with_hint("reuse a token, or ask an admin for one"))

@@ -49,6 +49,7 @@ enum Subject<'a> {
     DataSet(DataName),
     User(UserId),
     Key(KeyId),
+    EndpointKey(KeyId),
     Store(&'a specs::id::StoreId),
     Endpoint(&'a specs::id::EndpointName),
     RegistryLogin(&'a CredentialKey),
@@ -222,6 +223,8 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::UpdateUser(it) => Subject::User(it.change.user.clone()),
         Command::RemoveUser(it) => return user_and_jobs(state, it),
         Command::AddUserToken(it) => Subject::Key(it.token.key),
+        Command::AddEndpointKey(it) => Subject::EndpointKey(it.key),
+        Command::RemoveEndpointKey(it) => Subject::EndpointKey(it.key),
         Command::CreateApiToken(it) => Subject::Key(it.key),
         Command::RevokeUserKey(it) => {
             return with_descendants(state, &it.user, it.key)
@@ -301,7 +304,7 @@ impl fmt::Display for Subject<'_> {
             Self::User(name) => write!(f, "user/{name}"),
             Self::Store(name) => write!(f, "store/{name}"),
             Self::Endpoint(name) => write!(f, "endpoint/{name}"),
-            Self::Key(id) => write!(f, "key/{id}"),
+            Self::Key(id) | Self::EndpointKey(id) => write!(f, "key/{id}"),
             Self::RegistryLogin(key) => write!(f, "registry/{}/{}", key.name, key.account),
             Self::Secret(key) => write!(f, "secret/{}/{}", key.name, key.account),
             Self::Home(id) => Subject::Peer(id).fmt(f),
@@ -330,6 +333,7 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
         Subject::Reservation(name) => found.of_reservation(state, name),
         Subject::DataSet(name) => found.of_data_set(state, name),
         Subject::User(name) => found.of_user(state, name),
+        Subject::EndpointKey(id) => found.of_endpoint_key(state, *id),
         Subject::Key(id) => found.of_key(state, *id),
         Subject::RegistryLogin(key) => found.of_registry_login(state, key),
         Subject::Secret(key) => state.secrets.get(*key).map(|secret| {
@@ -414,6 +418,16 @@ impl AuditAttributes {
         let gpu = state.nodes.get(node)?.gpus.iter().find(|gpu| gpu.info.index == index)?;
         self.set_some("withheld", gpu.withheld.as_ref());
         self.set_some("burn_in", gpu.burn_in_request.as_ref().map(|request| request.tier));
+        Some(())
+    }
+
+    fn of_endpoint_key(&mut self, state: &State, id: KeyId) -> Option<()> {
+        let key = state.endpoint_keys.get(&id)?;
+        self.set("account", &key.endpoint.account);
+        self.set("endpoint", &key.endpoint.name);
+        self.set("user", &key.user);
+        self.set_some("name", Some(&key.name).filter(|name| !name.is_empty()));
+        self.set_some("expires_ms", key.expires_at.map(|end| end.0));
         Some(())
     }
 

@@ -143,6 +143,8 @@ pub(crate) fn handle_restore(state: &mut State) {
     }
     keys::forget_login_tokens(state);
     super::sso::handle_restore(state);
+    // A sign-out is in no revocation list.
+    state.forget_endpoint_keys(|_, _, key| key.is_pass);
     let last_controller = state.last_controller;
     let head = &mut state.agreed.access.0;
     head.last_unrecorded_controller = last_controller;

@@ -12,6 +12,7 @@ use specs::wire::revocation::{RevocationEntry, RevocationUpdate, Revoked, Revoke
 
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordPeerRevocations, Reply};
+use crate::rules::endpoint_keys::is_revoked;
 use crate::state::State;
 use crate::state::access::KeyHolder;
 
@@ -52,6 +53,7 @@ pub(super) fn append(state: &mut State, fx: &mut Effects, entries: Vec<Revocatio
         let position = state.revocations.len() as u64;
         state.agreed.revocations.insert(position, entry);
     }
+    state.forget_endpoint_keys(is_revoked);
     let mut digest = [0; 16];
     hasher.finalize_xof().fill(&mut digest);
     let digest = u128::from_be_bytes(digest);
