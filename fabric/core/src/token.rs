@@ -20,19 +20,22 @@ pub const TOKEN_LEN_MAX: usize = 8 * 1024;
 
 /// Shortest text after a prefix that is taken for the secret part of a token.
 const SECRET_LEN_MIN: usize = 32;
+/// The beginning of a bearer key for one endpoint.
+pub const ENDPOINT_KEY_PREFIX: &str = "spk1.";
 
 /// Replaces the secret part of each token in `text`, so that the text can be logged or shown.
 #[must_use]
 pub fn hide_tokens(text: &str) -> String {
     let mut hidden = text.to_string();
-    for kind in [TokenKind::Invite, TokenKind::Enrol, TokenKind::Login, TokenKind::Reusable] {
-        let mut parts = hidden.split(kind.prefix());
+    let kinds = [TokenKind::Invite, TokenKind::Enrol, TokenKind::Login, TokenKind::Reusable];
+    for prefix in kinds.map(TokenKind::prefix).into_iter().chain([ENDPOINT_KEY_PREFIX]) {
+        let mut parts = hidden.split(prefix);
         let mut next = parts.next().unwrap_or_default().to_string();
         for part in parts {
             let rest =
                 part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_.".contains(c));
             let is_secret = part.len() - rest.len() >= SECRET_LEN_MIN;
-            next.extend([kind.prefix(), if is_secret { "***" } else { "" }]);
+            next.extend([prefix, if is_secret { "***" } else { "" }]);
             next.push_str(if is_secret { rest } else { part });
         }
         hidden = next;

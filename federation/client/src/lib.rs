@@ -18,6 +18,7 @@ mod connection;
 pub mod data_sets;
 pub mod display;
 pub mod documents;
+pub mod endpoint_keys;
 mod error;
 pub mod jobs;
 pub mod login;

@@ -20,6 +20,7 @@ function switchTheme() {
 
 /** The scripts of single screens, by the id of their element. */
 const MODULES = new Map([
+  ["create-key", "./tokens.js"],
   ["create-token", "./tokens.js"],
   ["logs", "./logs.js"],
   ["map", "./map.js"],

@@ -1,4 +1,4 @@
-// The form that creates a token, and shows its secret once.
+// The form that creates a token or an endpoint's key, and shows its secret once.
 
 import { create, errorNote, find, post, prose } from "./dom.js";
 import { refresh } from "./live.js";
@@ -21,9 +21,10 @@ export function start(form) {
 async function send(form, result) {
   const button = find(form, "button.primary", HTMLButtonElement);
   const fields = [...new FormData(form)].map(([name, value]) => [name, String(value).trim()]);
-  const body = JSON.stringify(Object.fromEntries(fields));
+  const body = JSON.stringify(Object.fromEntries(fields.filter(([, value]) => value)));
   const options = { body, headers: { "content-type": "application/json" } };
-  const lostHint = "If the token appears in the list, revoke it before you create it again.";
+  const kind = form.dataset.secretKind ?? "";
+  const lostHint = `If the ${kind} appears in the list, revoke it before you create it again.`;
   button.disabled = true;
   const { error, document: created } = await post(form.action, options, lostHint);
   button.disabled = false;
@@ -33,15 +34,17 @@ async function send(form, result) {
     return;
   }
   form.reset();
-  showSecret(result, created.token);
+  const advice = `Copy the ${kind} now: it is not shown again. ${form.dataset.advice}`;
+  showSecret(result, created[kind], advice);
   await refresh();
 }
 
 /**
  * @param {HTMLElement} result
  * @param {string} token
+ * @param {string} advice
  */
-function showSecret(result, token) {
+function showSecret(result, token, advice) {
   const text = create("pre", "command", token);
   const copy = create("button", "", "Copy");
   copy.type = "button";
@@ -55,7 +58,6 @@ function showSecret(result, token) {
       copy.textContent = "Selected: press Ctrl+C";
     }
   });
-  const advice = prose("Copy the token now: it is not shown again. Set `SPILLWAY_TOKEN` to it.");
-  result.replaceChildren(create("p", "", ...advice), text, copy);
+  result.replaceChildren(create("p", "", ...prose(advice)), text, copy);
   copy.focus();
 }

@@ -1,8 +1,10 @@
 //! Cookies, and the checks of a browser's origin.
 
 pub(crate) mod apps_domain;
+pub(crate) mod pass;
 
-use axum::http::{HeaderMap, HeaderValue, Uri, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
 use federation_oidc::http::is_loopback;
 use specs::fault::FaultCode;
 use specs::unit::Millis;
@@ -15,6 +17,10 @@ pub(crate) enum Cookie {
     Session,
     /// Holds a sign-in while the browser is at the provider.
     SignIn,
+    /// Enters one endpoint, and exists only on that endpoint's host, like the next one.
+    Pass,
+    /// Holds the first half of a pass while the browser is at the page.
+    Nonce,
 }
 
 /// How browsers reach this server.
@@ -34,17 +40,19 @@ impl BrowserPolicy {
         let purpose = match cookie {
             Cookie::Session => "session",
             Cookie::SignIn => "sign-in",
+            Cookie::Pass => "pass",
+            Cookie::Nonce => "nonce",
         };
         format!("{prefix}spillway-{purpose}-{}", self.port)
     }
 
     pub(crate) fn read<'a>(&self, headers: &'a HeaderMap, cookie: Cookie) -> Option<&'a str> {
         let name = self.name(cookie);
-        let lines = headers.get_all(header::COOKIE).iter();
         // Another program of this host may have set a cookie that is not UTF-8.
-        let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        let mut pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='));
-        pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
+        let pairs = cookies(headers).filter_map(|pair| str::from_utf8(pair).ok()?.split_once('='));
+        let mut values = pairs.filter(|(found, _)| *found == name).map(|(_, value)| value);
+        // Without HTTPS, a sibling host can plant a second cookie of the name.
+        values.next().filter(|_| values.next().is_none())
     }
 
     /// A lifetime of zero deletes the cookie.
@@ -62,12 +70,7 @@ impl BrowserPolicy {
     /// Refuses a change that a page of another origin has requested. A program that is no browser
     /// sends neither of the headers.
     pub(crate) fn check_origin(&self, headers: &HeaderMap) -> ApiResult<()> {
-        let is_own = match (headers.get("sec-fetch-site"), headers.get(header::ORIGIN)) {
-            (Some(site), _) => site == "same-origin" || site == "none",
-            (None, Some(origin)) => origin.to_str().is_ok_and(|it| self.is_own_origin(it, headers)),
-            (None, None) => true,
-        };
-        if is_own {
+        if is_same_origin(headers, |origin| self.is_own_origin(origin, headers)) {
             return Ok(());
         }
         Err(ApiError::new(FaultCode::Forbidden, "the request comes from a page of another origin")
@@ -92,6 +95,45 @@ impl BrowserPolicy {
         Err(ApiError::new(FaultCode::Forbidden, "a personal server answers only as localhost")
             .with_hint("open the link that `federation web` printed"))
     }
+}
+
+/// Each `NAME=VALUE` of a request. Only ASCII spaces are trimmed: a sibling host may set a cookie
+/// whose name has a Unicode space before `__Host-`.
+pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    let lines = headers.get_all(header::COOKIE).iter();
+    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
+}
+
+/// False if a page of another origin has caused the request. A WebSocket may have only `Origin`.
+pub(crate) fn is_same_origin(headers: &HeaderMap, is_own: impl FnOnce(&str) -> bool) -> bool {
+    match (headers.get("sec-fetch-site"), headers.get(header::ORIGIN)) {
+        (Some(site), _) => site == "same-origin" || site == "none",
+        (None, Some(origin)) => origin.to_str().is_ok_and(is_own),
+        (None, None) => true,
+    }
+}
+
+pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(header::ACCEPT).and_then(|types| types.to_str().ok());
+    accepted.is_some_and(|types| types.contains("text/html"))
+}
+
+/// True if a tab follows a link, as opposed to a frame, a script or a form that changes something.
+pub(crate) fn is_navigation(Parts { method, headers, .. }: &Parts) -> bool {
+    let is_document = match headers.get("sec-fetch-dest") {
+        Some(destination) => destination == "document",
+        None => accepts_html(headers) && !headers.contains_key(header::ORIGIN),
+    };
+    method == Method::GET && is_document
+}
+
+/// The text if it is a path on the same host, and otherwise `/`.
+pub(crate) fn local_path(text: &str) -> &str {
+    let is_local = text.starts_with('/')
+        && !text.starts_with("//")
+        && text.len() <= 1_024
+        && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    if is_local { text } else { "/" }
 }
 
 fn host(headers: &HeaderMap) -> Option<&str> {
@@ -127,6 +169,17 @@ mod tests {
             let checked = policy().check_origin(&headers(pairs));
             assert_eq!(checked.is_ok(), is_accepted, "{pairs:?}");
         }
+    }
+
+    #[test]
+    fn a_cookie_that_a_sibling_host_has_planted_is_not_read() {
+        let padded = headers(&[("cookie", "a=b; \u{2000}__Host-spillway-session-443=planted")]);
+        assert_eq!(policy().read(&padded, Cookie::Session), None);
+        let both = headers(&[("cookie", "spillway-session-443=planted; spillway-session-443=own")]);
+        assert_eq!(
+            BrowserPolicy { is_https: false, ..policy() }.read(&both, Cookie::Session),
+            None
+        );
     }
 
     #[test]

@@ -118,6 +118,10 @@ impl ApiError {
         Self { status, ..self }
     }
 
+    pub(crate) fn code(&self) -> &'static str {
+        self.document.code
+    }
+
     pub(crate) fn status(&self) -> StatusCode {
         self.status
     }

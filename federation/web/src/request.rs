@@ -20,7 +20,7 @@ use specs::unit::Millis;
 
 use crate::access::{Session, SiteAccess, bearer_token};
 use crate::browser::apps_domain::AppsDomain;
-use crate::browser::{BrowserPolicy, Cookie};
+use crate::browser::{BrowserPolicy, Cookie, is_navigation};
 use crate::error::{ApiError, ApiResult};
 use crate::listener::RemoteAddress;
 
@@ -48,6 +48,10 @@ impl ServerState {
     /// The session of the request's bearer token, or else of its cookie.
     pub(crate) fn session(&self, parts: &Parts) -> ApiResult<Session> {
         let headers = &parts.headers;
+        // A job's page may be of the same site, and its requests then have the cookie.
+        if bearer_token(headers).is_none() && !is_navigation(parts) {
+            self.browser.check_origin(headers)?;
+        }
         let token = bearer_token(headers).or_else(|| self.browser.read(headers, Cookie::Session));
         self.access.session(token, self.caller_address(parts))
     }

@@ -1,5 +1,7 @@
 //! `federation endpoint …`.
 
+mod key;
+
 use clap::Subcommand;
 use specs::id::AccountId;
 use specs::version::ClusterVersion;
@@ -24,10 +26,14 @@ pub(crate) enum ExposedCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
+    /// Manage the bearer keys with which programs call an endpoint
+    #[command(subcommand)]
+    Key(key::EndpointKeyCommand),
 }
 
 pub(crate) async fn run(app: &App, command: ExposedCommand) -> Outcome<()> {
     match command {
+        ExposedCommand::Key(command) => Box::pin(key::run(app, command)).await,
         ExposedCommand::Ls { account, format } => list(app, account, format).await,
     }
 }

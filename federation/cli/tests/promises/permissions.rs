@@ -74,6 +74,9 @@ account.remove | quota rm {n} --purge | quota set {n} --max 1
 registry.list | registry ls
 registry.login | registry login {n}.example --password-stdin
 registry.logout | registry logout {n}.example | registry login {n}.example --account acme --password-stdin
+endpoint-key.add | endpoint key add chat
+endpoint-key.list | endpoint key ls
+endpoint-key.remove | endpoint key rm {n} | endpoint key add chat --account acme --name {n}
 secret.list | secret ls
 exposed.list | endpoint ls
 secret.set | secret set {n}
@@ -117,11 +120,14 @@ controller.add | controller add --dir {n} --listen {address}
 ";
 /// No subcommand has one of these as its purpose, or it would disconnect the other rows' users.
 /// The controller's tests call them.
-const WITHOUT_COMMAND: [&str; 22] = [
+const WITHOUT_COMMAND: [&str; 25] = [
     "exposed.announce",
     "exposed.show",
     "job.serve",
     "event.list",
+    "exposed.sign-in",
+    "exposed.sign-out",
+    "exposed.visitors",
     "gateway.call",
     "history.show",
     "job.history",

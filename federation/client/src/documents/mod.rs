@@ -31,6 +31,7 @@ pub mod capacity;
 pub mod controller;
 pub mod costs;
 pub mod data_set;
+pub mod endpoint_key;
 pub mod exposed;
 pub mod gpu;
 pub mod health_limits;

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from ._archive import packed, upload_entries, upload_root
 from ._connection import Connection, Document, StrPath, job_path, secret_path
@@ -125,6 +126,23 @@ class Client:
     def endpoints(self) -> list[Document]:
         """Lists the endpoints of exposed jobs, as `endpoint ls` does."""
         return list(self._connection.json("GET", "/endpoints")["items"])
+
+    def endpoint_keys(self, endpoint: str | None = None, *, account: str | None = None) -> list[Document]:
+        """Lists keys as `endpoint key ls` does, without their secrets."""
+        params = {"endpoint": endpoint, "account": account}
+        return list(self._connection.json("GET", "/endpoint-keys", params=params)["items"])
+
+    def add_endpoint_key(
+        self, endpoint: str, *, name: str | None = None, account: str | None = None, ttl: str | None = None
+    ) -> Document:
+        """Adds a key for one endpoint. Only this answer has the secret, under `key`. `ttl` is a span such as `90d`."""
+        params = {"endpoint": endpoint, "name": name, "account": account, "ttl": ttl}
+        # A repetition would add a second key.
+        return self._connection.json("POST", "/endpoint-keys", params=params, retry_seconds=0)
+
+    def remove_endpoint_key(self, key: str) -> None:
+        """Revokes the key with this name or id."""
+        self._connection.json("POST", f"/endpoint-keys/{quote(key, safe='')}/remove")
 
     def secrets(self) -> list[Document]:
         """Lists secrets as `secret ls` does, without their values."""

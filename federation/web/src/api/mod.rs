@@ -1,5 +1,6 @@
 //! The handlers of the routes.
 
+pub(crate) mod endpoint_keys;
 pub(crate) mod events;
 pub(crate) mod files;
 pub(crate) mod jobs;

@@ -5,6 +5,7 @@ mod accounts;
 mod assets;
 mod attention;
 mod cache;
+mod endpoints;
 mod gpus;
 mod job;
 mod job_files;
@@ -86,6 +87,11 @@ static PAGES: &[PageRoute] = &[
         handler: |it| Box::pin(async { submit::show(it) }),
     },
     PageRoute { path: "/secrets", section: "/secrets", handler: |it| Box::pin(secrets::show(it)) },
+    PageRoute {
+        path: "/endpoints",
+        section: "/endpoints",
+        handler: |it| Box::pin(endpoints::show(it)),
+    },
     PageRoute { path: "/tokens", section: "/tokens", handler: |it| Box::pin(tokens::show(it)) },
     PageRoute { path: "/search", section: "/search", handler: |it| Box::pin(search::show(it)) },
 ];

@@ -17,6 +17,7 @@ use specs::fault::FaultCode;
 use specs::released;
 use specs::unit::Millis;
 
+use crate::browser::accepts_html;
 use crate::error::{ApiError, ApiResult};
 use crate::request::{ApiRequest, Parameters, ServerState};
 use crate::sign_in::{self, SignInState};
@@ -42,8 +43,7 @@ pub(crate) fn router(server: &Arc<ServerState>, sign_in: &Arc<SignInState>) -> R
     let server = server.clone();
     router
         .fallback(async move |request: Request| {
-            let accepted = request.headers().get(header::ACCEPT).and_then(|it| it.to_str().ok());
-            if accepted.is_some_and(|types| types.contains("text/html")) {
+            if accepts_html(request.headers()) {
                 return pages::not_found(&server, request.headers());
             }
             ApiError::new(FaultCode::NotFound, released::NO_SUCH_ROUTE)

@@ -5,6 +5,7 @@ use axum::http::Method;
 use axum::response::Response;
 use federation_client::documents::api_token::{ApiTokenDocument, NewApiTokenDocument};
 use federation_client::documents::capacity::CapacityDocument;
+use federation_client::documents::endpoint_key::{EndpointKeyDocument, NewEndpointKeyDocument};
 use federation_client::documents::exposed::ExposedEndpointDocument;
 use federation_client::documents::gpu::GpuDocument;
 use federation_client::documents::history::HistoryDocument;
@@ -26,7 +27,9 @@ use federation_client::documents::why::JobWhyDocument;
 use futures::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use crate::api::{events, files, jobs, overview, rerun, secrets, site, submit, tokens, usage};
+use crate::api::{
+    endpoint_keys, events, files, jobs, overview, rerun, secrets, site, submit, tokens, usage,
+};
 use crate::error::ApiResult;
 use crate::request::ApiRequest;
 
@@ -503,6 +506,44 @@ pub(crate) static ROUTES: &[Route] = &[
         body: RouteBody::None,
         answer: RouteAnswer::Document("History", schema::<HistoryDocument>),
         handler: |request| Box::pin(site::history(request)),
+    },
+    Route {
+        id: "listEndpointKeys",
+        method: Method::GET,
+        path: "/endpoint-keys",
+        summary: "List the keys of endpoints, as `endpoint key ls`",
+        query: &[
+            parameter("endpoint", ParameterKind::Text, "Only the keys for this exposed name."),
+            parameter("account", ParameterKind::Text, "Only this account and its subaccounts."),
+        ],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("EndpointKeyList", schema::<EndpointKeyDocument>),
+        handler: |request| Box::pin(endpoint_keys::list(request)),
+    },
+    Route {
+        id: "addEndpointKey",
+        method: Method::POST,
+        path: "/endpoint-keys",
+        summary: "Add a key for one endpoint, as `endpoint key add`",
+        query: &[
+            parameter("endpoint", ParameterKind::Text, "The exposed name. It is required."),
+            parameter("account", ParameterKind::Text, "By default the caller's default account."),
+            parameter("name", ParameterKind::Text, "Unique among the endpoint's keys."),
+            parameter("ttl", ParameterKind::Text, "Its lifetime; unlimited by default."),
+        ],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::Document("NewEndpointKey", schema::<NewEndpointKeyDocument>),
+        handler: |request| Box::pin(endpoint_keys::add(request)),
+    },
+    Route {
+        id: "removeEndpointKey",
+        method: Method::POST,
+        path: "/endpoint-keys/{key}/remove",
+        summary: "Revoke the key of an endpoint, as `endpoint key rm`",
+        query: &[],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::Document("EndpointKey", schema::<EndpointKeyDocument>),
+        handler: |request| Box::pin(endpoint_keys::remove(request)),
     },
     Route {
         id: "listTokens",

@@ -102,7 +102,7 @@ pub(super) async fn show(request: &SignInRequest) -> ApiResult<Response> {
         address: &address,
         choices: providers.iter().map(ProviderChoice::from).collect(),
     };
-    Ok(request.layout().leading_to_provider().respond("Confirm the login", &page.render()?))
+    Ok(request.layout().leading_to_other_origin().respond("Confirm the login", &page.render()?))
 }
 
 /// The key of a login that still waits for its user.

@@ -1,6 +1,7 @@
 //! The routes that need no session: signing in with a token or at the provider, and signing out.
 
 mod device;
+mod endpoint;
 mod provider;
 mod registrations;
 mod token;
@@ -17,6 +18,8 @@ use axum::routing::{MethodFilter, on};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
+use crate::browser::local_path;
+use crate::browser::pass::SIGN_IN_PATH;
 use crate::error::ApiResult;
 use crate::limits::Tenant;
 use crate::request::{Parameters, ServerState};
@@ -55,6 +58,7 @@ static ROUTES: &[(MethodFilter, &str, Handler)] = &[
     (MethodFilter::GET, "/login", |request| Box::pin(token::show_form(request))),
     (MethodFilter::POST, "/login", |request| Box::pin(token::sign_in(request))),
     (MethodFilter::POST, "/logout", |request| Box::pin(token::sign_out(request))),
+    (MethodFilter::GET, SIGN_IN_PATH, |request| Box::pin(endpoint::issue_pass(request))),
     (MethodFilter::GET, "/auth/start", |request| Box::pin(provider::start(request))),
     (MethodFilter::GET, "/auth/callback", |request| Box::pin(provider::finish(request))),
     (MethodFilter::GET, "/auth/callback/{name}", |request| Box::pin(provider::finish(request))),
@@ -89,14 +93,6 @@ impl SignInRequest {
     fn next_page(&self) -> &str {
         local_path(self.parameters.text("next"))
     }
-}
-
-fn local_path(text: &str) -> &str {
-    let is_local = text.starts_with('/')
-        && !text.starts_with("//")
-        && text.len() <= 1_024
-        && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
-    if is_local { text } else { "/" }
 }
 
 pub(crate) fn router(state: &Arc<SignInState>) -> Router {

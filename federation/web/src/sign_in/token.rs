@@ -3,6 +3,7 @@
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::Response;
+use federation_client::{Client, ClientResult};
 use federation_oidc::http::encode_form;
 use specs::fault::FaultCode;
 use specs::unit::Millis;
@@ -13,6 +14,7 @@ use subtle::ConstantTimeEq;
 use super::SignInRequest;
 use super::registrations::{self, ProviderChoice};
 use crate::browser::Cookie;
+use crate::browser::pass::SIGN_IN_PATH;
 use crate::error::{ApiError, ApiResult};
 use crate::widgets::layout::{error_page, redirect};
 use crate::widgets::prose::ErrorNote;
@@ -106,18 +108,20 @@ async fn form(
         error: error.as_ref().map(ErrorNote::from),
     };
     let status = error.map_or(StatusCode::OK, |error| error.status());
-    Ok(request.layout().with_status(status).respond("Sign in", &form.render()?))
+    let mut layout = request.layout().with_status(status);
+    if next.starts_with(SIGN_IN_PATH) {
+        layout = layout.leading_to_other_origin();
+    }
+    Ok(layout.respond("Sign in", &form.render()?))
 }
 
-/// Ends a session of single sign-on at the site. A token that an admin has issued stays valid.
+/// Ends the passes for endpoints, and a session of single sign-on. Any other token stays valid.
 pub(super) async fn sign_out(request: &SignInRequest) -> ApiResult<Response> {
     let server = request.server();
     let mut response = redirect("/login");
-    // A personal server would end the context that it runs with.
-    if !server.browser.is_personal
-        && let Ok(mut session) = server.session(&request.parts)
-        && let Err(error) = session.client.call(rpc::SsoSignOut, &Empty {}).await
-        && (error.code().is_retryable() || error.code() == FaultCode::OutcomeUnknown)
+    if let Ok(mut session) = server.session(&request.parts)
+        && let Err(error) =
+            Box::pin(end_session(&mut session.client, server.browser.is_personal)).await
     {
         let error = ApiError::from(error)
             .with_hint("this browser is signed out; the site ends the session within 12 hours");
@@ -125,4 +129,23 @@ pub(super) async fn sign_out(request: &SignInRequest) -> ApiResult<Response> {
     }
     server.browser.write(response.headers_mut(), Cookie::Session, "", Millis::ZERO);
     Ok(response)
+}
+
+async fn end_session(client: &mut Client, is_personal: bool) -> ClientResult<()> {
+    check_answered(client.call(rpc::ExposedSignOut, &Empty {}).await)?;
+    // A personal server would end the context that it runs with.
+    if is_personal {
+        return Ok(());
+    }
+    check_answered(client.call(rpc::SsoSignOut, &Empty {}).await)
+}
+
+/// A refusal means that there is nothing to end.
+fn check_answered(called: ClientResult<Empty>) -> ClientResult<()> {
+    match called {
+        Err(error) if error.code().is_retryable() || error.code() == FaultCode::OutcomeUnknown => {
+            Err(error)
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
 }

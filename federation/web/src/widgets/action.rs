@@ -3,7 +3,7 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 use specs::id::{JobId, NodeId};
-use specs::wire::client::{ApiTokenView, GpuView, JobView};
+use specs::wire::client::{ApiTokenView, EndpointKeyView, GpuView, JobView};
 use specs::wire::secret::SecretView;
 
 use super::text::counted;
@@ -133,6 +133,18 @@ impl Action {
             ),
             command: format!("federation token rm {id}"),
             route: format!("/api/v1/tokens/{id}/revoke"),
+            reason: None,
+        }
+    }
+
+    pub(crate) fn revoke_key(EndpointKeyView { id, name, .. }: &EndpointKeyView) -> Self {
+        Self {
+            id: format!("revoke-{id}"),
+            label: "Revoke",
+            question: format!("Revoke {}?", if name.is_empty() { "this key" } else { name }),
+            effect: "It stops working within seconds, and its open requests are aborted.".into(),
+            command: format!("federation endpoint key rm {id}"),
+            route: format!("/api/v1/endpoint-keys/{id}/remove"),
             reason: None,
         }
     }

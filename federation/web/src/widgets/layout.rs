@@ -31,7 +31,7 @@ pub(crate) struct Layout<'a> {
     pub(crate) section: Option<&'static str>,
     /// The pause after which the browser reads the page again; absent for a page that is not live.
     pub(crate) refresh: Option<Millis>,
-    leads_to_provider: bool,
+    leads_to_other_origin: bool,
 }
 
 #[derive(Template)]
@@ -67,7 +67,7 @@ impl<'a> Layout<'a> {
             user: None,
             section: None,
             refresh: None,
-            leads_to_provider: false,
+            leads_to_other_origin: false,
         }
     }
 
@@ -76,8 +76,8 @@ impl<'a> Layout<'a> {
     }
 
     /// Chromium applies `form-action` also to the redirects after a form.
-    pub(crate) fn leading_to_provider(self) -> Self {
-        Self { leads_to_provider: true, ..self }
+    pub(crate) fn leading_to_other_origin(self) -> Self {
+        Self { leads_to_other_origin: true, ..self }
     }
 
     /// `body` is the output of a template.
@@ -88,13 +88,15 @@ impl<'a> Layout<'a> {
         };
         let mut response = compressed(self.headers, "text/html; charset=utf-8", html.into_bytes());
         *response.status_mut() = self.status;
-        let forms = if self.leads_to_provider { "" } else { "; form-action 'self'" };
+        let forms = if self.leads_to_other_origin { "" } else { "; form-action 'self'" };
         let headers = response.headers_mut();
         headers.extend(
             HeaderValue::try_from(format!("{POLICY}{forms}"))
                 .map(|policy| (header::CONTENT_SECURITY_POLICY, policy)),
         );
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        // A job's page gets no handle with which it could replace this tab by an imitation.
+        headers.insert("cross-origin-opener-policy", HeaderValue::from_static("same-origin"));
         headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
         response
     }
@@ -104,6 +106,7 @@ impl<'a> Layout<'a> {
             ("/", "Overview"),
             ("/jobs", "Jobs"),
             ("/usage", "Usage"),
+            ("/endpoints", "Endpoints"),
             ("/gpus", "GPUs"),
             ("/accounts", "Accounts"),
         ];

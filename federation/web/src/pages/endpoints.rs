@@ -1,0 +1,78 @@
+//! `/endpoints`: the addresses of exposed jobs, and their keys. `assets/tokens.js` creates a key.
+
+use askama::Template;
+use federation_client::display::texts;
+use federation_client::endpoint_keys;
+use specs::wire::client::{Empty, EndpointKeyView};
+use specs::wire::endpoint::EndpointView;
+use specs::wire::method::{Method, rpc};
+
+use super::request::{PageAnswer, PageRequest, screen};
+use crate::error::ApiResult;
+use crate::widgets::action::Action;
+use crate::widgets::state::{Badge, badge};
+use crate::widgets::text::{Moment, moment};
+
+const ROWS_MAX: usize = 200;
+
+#[derive(Template)]
+#[template(path = "endpoints.html")]
+struct EndpointsPage {
+    endpoints: Vec<EndpointRow>,
+    keys: Vec<EndpointKeyRow>,
+    omitted: usize,
+    may_add: bool,
+    /// The form's initial values.
+    name: String,
+    account: String,
+}
+
+struct EndpointRow {
+    view: EndpointView,
+    sites: String,
+}
+
+struct EndpointKeyRow {
+    key: EndpointKeyView,
+    state: Badge,
+    expiry: Option<Moment>,
+    revoke: Action,
+}
+
+pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
+    let account = request.account()?;
+    let mut views = request.client().call(rpc::ExposedList, &Empty {}).await?.endpoints;
+    views.retain(|view| account.as_ref().is_none_or(|it| view.endpoint.account.is_within(it)));
+    let keys = endpoint_keys::list(request.client(), None, account).await?.keys;
+    let first = views.iter().map(|view| &view.endpoint).find(|endpoint| endpoint.user.is_none());
+    let page = EndpointsPage {
+        name: first.map(|endpoint| endpoint.name.to_string()).unwrap_or_default(),
+        account: first.map(|endpoint| endpoint.account.to_string()).unwrap_or_default(),
+        omitted: views.len().saturating_sub(ROWS_MAX) + keys.len().saturating_sub(ROWS_MAX),
+        endpoints: views.into_iter().take(ROWS_MAX).map(|it| endpoint_row(request, it)).collect(),
+        keys: keys.into_iter().take(ROWS_MAX).map(key_row).collect(),
+        may_add: request.may_call(Method::EndpointKeyAdd),
+    };
+    screen("Endpoints", &page)
+}
+
+fn endpoint_row(request: &PageRequest, mut view: EndpointView) -> EndpointRow {
+    // The browser is signed in at this server, which need not be the one that the site names.
+    if let Some(domain) = &request.server.apps_domain {
+        view.url = domain.origin(view.endpoint.label().as_str());
+    }
+    EndpointRow { sites: texts(&view.sites).join(", "), view }
+}
+
+fn key_row(key: EndpointKeyView) -> EndpointKeyRow {
+    EndpointKeyRow {
+        state: if key.refusal.is_empty() {
+            badge("fit", "valid")
+        } else {
+            badge("cancelled", "refused")
+        },
+        expiry: key.expires_at.map(moment),
+        revoke: Action::revoke_key(&key),
+        key,
+    }
+}
