@@ -144,12 +144,11 @@ fn job_file_body() -> Value {
     let file = json!({ "schema": { "$ref": format!("{SCHEMAS}JobFile") } });
     let form = json!({
         "type": "object",
-        "required": ["job"],
         "additionalProperties": false,
         "properties": {
             "job": { "type": "string", "format": "binary", "description": "A job file, a Kubernetes file or a script." },
             "options": options,
-            "upload": { "type": "string", "format": "binary", "description": "A tar or tar.gz archive." },
+            "upload": { "type": "string", "format": "binary", "description": "A zip, tar or tar.gz archive." },
         },
     });
     json!({ "required": true, "content": { "application/json": file, "application/toml": file, "application/yaml": file, "text/plain": text, "multipart/form-data": { "schema": form } } })

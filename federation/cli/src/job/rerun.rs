@@ -3,9 +3,9 @@
 use clap::Args;
 use federation_client::documents::job_file::{EnvValues, editable_file};
 use federation_client::documents::job_files::mount_of;
-use federation_client::jobs::rerun::{self, RerunStart};
+use federation_client::jobs::rerun::{self, RerunStart, without_defaults};
 use federation_client::jobs::show::{Extent, read};
-use specs::job::{CPU_MILLI_DEFAULT, JobSpec, MEMORY_MIB_DEFAULT};
+use specs::job::JobSpec;
 
 use super::flags::JobFlags;
 use super::input::{self, Input};
@@ -102,17 +102,4 @@ fn keep_versions(original: &JobSpec, spec: &mut JobSpec, flags: &JobFlags) {
     for mount in mounts.filter(|mount| !flags.names_data_set(mount.name.as_str())) {
         mount.version = mount_of(original, &mount.name).and_then(|before| before.version.clone());
     }
-}
-
-/// The CPU and memory that a job without GPUs has by default must not become its limits when the
-/// flags give it GPUs.
-fn without_defaults(original: &JobSpec) -> JobSpec {
-    let mut spec = original.clone();
-    if spec.is_cpu_only() && spec.needs.cpu_milli == CPU_MILLI_DEFAULT {
-        spec.needs.0.cpu_milli = 0;
-    }
-    if spec.is_cpu_only() && spec.needs.memory_mib == MEMORY_MIB_DEFAULT {
-        spec.needs.0.memory_mib = 0;
-    }
-    spec
 }

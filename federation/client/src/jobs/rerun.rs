@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use specs::fault::FaultCode;
 use specs::id::JobId;
-use specs::job::JobSpec;
 use specs::job::batch_script::StartConditions;
 use specs::job::container::ARRAY_INDEX_VARIABLE;
 use specs::job::dependency::rerun_name;
 use specs::job::output_files::placeholders;
+use specs::job::{CPU_MILLI_DEFAULT, JobSpec, MEMORY_MIB_DEFAULT};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobFilesQuery, JobFilesView, JobView};
@@ -47,11 +47,7 @@ pub async fn plan(
     mut spec: JobSpec,
     start: RerunStart,
 ) -> ClientResult<RerunPlan> {
-    // A hold and a start time belong to one submission.
-    if let Some(script) = &mut spec.script {
-        let is_singleton = script.start.is_singleton;
-        script.start.0 = StartConditions { is_singleton, ..StartConditions::default() };
-    }
+    clear_start(&mut spec);
     spec.repeats = shown.spec.repeats.filter(|_| spec.array == 1);
     spec.after.0.bindings.clear();
     let originals = &shown.views.jobs;
@@ -77,6 +73,27 @@ pub async fn plan(
         jobs.push(RepeatedJob { name: job::name(original), spec });
     }
     Ok(RerunPlan { jobs, note })
+}
+
+/// A hold and a start time belong to one submission.
+pub fn clear_start(spec: &mut JobSpec) {
+    if let Some(script) = &mut spec.script {
+        let is_singleton = script.start.is_singleton;
+        script.start.0 = StartConditions { is_singleton, ..StartConditions::default() };
+    }
+}
+
+/// The CPU and memory that a job without GPUs has by default must not become its limits when a
+/// change gives it GPUs.
+pub fn without_defaults(original: &JobSpec) -> JobSpec {
+    let mut spec = original.clone();
+    if spec.is_cpu_only() && spec.needs.cpu_milli == CPU_MILLI_DEFAULT {
+        spec.needs.0.cpu_milli = 0;
+    }
+    if spec.is_cpu_only() && spec.needs.memory_mib == MEMORY_MIB_DEFAULT {
+        spec.needs.0.memory_mib = 0;
+    }
+    spec
 }
 
 /// The names in the spec of a job that have referred to jobs of its submission, and no longer do.

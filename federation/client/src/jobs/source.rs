@@ -12,8 +12,10 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use federation_slurm::script::{self, BatchJob, Script, Submission};
-pub use federation_slurm::script::{Overrides, Problem};
+use federation_slurm::script::{self, BatchJob, Submission};
+pub use federation_slurm::script::{
+    Directives, Overrides, Problem, ResourceOverrides, Script, has_directives, job_name, quoted,
+};
 use jiff::tz::TimeZone;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -104,8 +106,8 @@ pub fn read(
         return read_job_file(text, name, settings);
     }
     let script = Script::new(path, text, arguments).map_err(|it| ReadError::Script(vec![it]))?;
-    if !script::has_directives(text) {
-        return read_command(&script::job_name(&script.file_name), &script.command(), settings);
+    if !has_directives(text) {
+        return read_command(&job_name(&script.file_name), &script.command(), settings);
     }
     let caller = settings.caller(path).map_err(|why| invalid_setting(why, ""))?;
     let now = jiff::Timestamp::from_millisecond(now.0.cast_signed()).unwrap_or_default();

@@ -1,8 +1,10 @@
 //! The handlers of the routes.
 
+pub(crate) mod earlier_job;
 pub(crate) mod endpoint_keys;
 pub(crate) mod events;
 pub(crate) mod files;
+mod job_text;
 pub(crate) mod jobs;
 pub(crate) mod overview;
 pub(crate) mod rerun;
@@ -11,4 +13,5 @@ pub(crate) mod site;
 pub(crate) mod submit;
 pub(crate) mod submit_options;
 pub(crate) mod tokens;
+mod upload;
 pub(crate) mod usage;

@@ -1,15 +1,14 @@
-//! Submits or checks a job file or a script, with the archive that holds its inputs.
+//! Submits or checks a job file, a script or a command, with the archive that holds its inputs.
 
-use std::io::{self, Read};
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::body::BodyDataStream;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
-use bytes::{Buf, Bytes};
-use fabric_files::directory::{Directory, io_fault, run_blocking};
+use bytes::Bytes;
+use fabric_files::directory::run_blocking;
 use fabric_quic::env::Env;
 use federation_client::Observer;
 use federation_client::documents::job::JobSubmittedDocument;
@@ -18,7 +17,7 @@ use federation_client::documents::to_json;
 use federation_client::documents::usage::HighestCostDocument;
 use federation_client::documents::why::{QueueWhyDocument, SiteWhyDocument};
 use federation_client::jobs::files::upload::PendingUploads;
-use federation_client::jobs::source::{self, JobReading, JobSource, with_notes};
+use federation_client::jobs::source::{self, JobReading, with_notes};
 use federation_client::jobs::submit;
 use futures::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
@@ -28,17 +27,17 @@ use specs::fault::FaultCode;
 use specs::id::RequestId;
 use specs::job::JobSpec;
 use specs::jobfile;
-use specs::unit::Timestamp;
 use specs::wire::client::{Empty, PrincipalView};
 use specs::wire::method::{Method, rpc};
-use tokio::sync::mpsc;
 
+use super::earlier_job::{EarlierJob, read_changed};
+use super::job_text::JobText;
 use super::submit_options::{HOW_TO_SEND, RequestSettings, SubmitOptions};
-use crate::archive;
+use super::upload::{ReceivedUpload, storage_bound};
+use crate::archive::space::UploadSpace;
 use crate::error::{ApiError, ApiResult};
-use crate::request::{ApiRequest, next_chunk, read_all, unless_stalled};
+use crate::request::{ApiRequest, read_all, unless_stalled};
 use crate::response;
-use crate::upload_dir::UploadDir;
 
 /// In UTF-16 a job file has twice as many bytes as the parser accepts.
 const JOB_BYTES_MAX: usize = 2 * jobfile::FILE_BYTES_MAX + 4;
@@ -73,10 +72,10 @@ pub(crate) struct CheckDocument {
 
 /// The body of a submission.
 struct Submission {
-    job: Vec<u8>,
+    job: Option<Vec<u8>>,
     name: String,
     options: SubmitOptions,
-    archive: Option<UploadDir>,
+    archive: Option<ReceivedUpload>,
 }
 
 #[derive(Default)]
@@ -92,10 +91,14 @@ pub(crate) async fn submit(request: &mut ApiRequest) -> ApiResult<Response> {
     let is_dry_run = request.parameters.flag("dry_run")?;
     let key = idempotency_key(request)?;
     let user = request.session.client.call(rpc::UserWhoami, &Empty {}).await?;
-    let submission = read_body(request, &user).await?;
+    let length = request.headers.get(header::CONTENT_LENGTH);
+    let length = length.and_then(|it| it.to_str().ok()?.parse().ok()).unwrap_or(u64::MAX);
+    let memory = &request.server.access.limits.memory;
+    let _share = memory.take(&request.session.tenant, length.min(FORM_BYTES_MAX as u64))?;
+    let submission = Box::pin(read_body(request, &user)).await?;
     let outcome = Box::pin(answer(request, &submission, (!is_dry_run).then_some(&key))).await;
     let Some(archive) = submission.archive else { return outcome };
-    let folder = format!("{}/", archive.path().display());
+    let folder = format!("{}/", archive.path.display());
     archive.remove().await;
     outcome.map_err(|error| error.without(&folder))
 }
@@ -114,14 +117,14 @@ async fn answer(
     submission: &Submission,
     key: Option<&RequestId>,
 ) -> ApiResult<Response> {
-    let now = request.server.access.env().clock.wall();
     let JobReading { mut spec, remark, warnings: problems, notes } =
-        read_job(submission, now).await?;
+        Box::pin(read_job(request, submission)).await?;
     let mut warnings = Vec::from_iter(Some(remark).filter(|remark| !remark.is_empty()));
     warnings.extend(notes.iter().chain(&problems).map(|it| it.summary(&submission.name)));
     let of_archive = Arc::new(Warnings::default());
     let uploads = scan(&spec, submission.archive.as_ref(), of_archive.clone()).await?;
     warnings.append(&mut of_archive.0.lock());
+    warnings.extend(submission.archive.as_ref().and_then(|archive| archive.warning.clone()));
     let Some(key) = key else {
         warnings.extend(source::binding_note(&spec));
         let checked = submit::check(&mut request.session.client, &spec).await?;
@@ -171,39 +174,69 @@ pub(super) async fn submit_spec(
     Ok(response)
 }
 
-async fn read_job(submission: &Submission, now: Timestamp) -> ApiResult<JobReading> {
-    let text = specs::text::decode(submission.job.clone()).map_err(|fault| {
-        ApiError::invalid(format!("cannot read the job file: {fault}")).with_hint(fault.hint())
-    })?;
+async fn read_job(request: &mut ApiRequest, submission: &Submission) -> ApiResult<JobReading> {
+    let now = request.server.access.env().clock.wall();
+    let text = job_text(submission)?;
+    let mut settings =
+        RequestSettings::new(submission.options.clone(), submission.archive.is_some())?;
+    let mut earlier = None;
+    if let Some(job) = submission.options.from_job.clone() {
+        let job = EarlierJob::read(&mut request.session.client, job).await?;
+        settings.stored.extend(job.spec.files.iter().flat_map(|files| files.uploads.clone()));
+        earlier = Some(job);
+    }
+    let earlier_spec = earlier.as_ref().map(|job| job.spec.clone());
+    let turn = request.server.access.analysis_turn(&request.session.tenant).await;
+    // The analysis of a long script would delay other requests.
+    let reading = run_blocking(move || {
+        let _turn = turn;
+        Ok(match (earlier_spec, text) {
+            (Some(spec), text) => read_changed(&spec, text, &settings, now),
+            (None, Some(text)) => text.read(&settings, now),
+            (None, None) => Err(malformed(&"the part `job` is missing")),
+        })
+    });
+    let mut reading = Box::pin(reading).await??;
+    if let Some(earlier) = earlier {
+        reading.spec =
+            Box::pin(earlier.complete(&mut request.session.client, reading.spec)).await?;
+    }
+    Ok(reading)
+}
+
+fn job_text(Submission { job, name, options, .. }: &Submission) -> ApiResult<Option<JobText>> {
+    let text = match (job, &options.command) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => return Err(malformed(&"it has both a `job` and a `command`")),
+        (None, Some(command)) => command.trim_start_matches('\u{feff}').to_owned(),
+        (Some(job), None) => specs::text::decode(job.clone()).map_err(|fault| {
+            ApiError::invalid(format!("cannot read the job file: {fault}")).with_hint(fault.hint())
+        })?,
+    };
     if text.len() > jobfile::FILE_BYTES_MAX {
         return Err(too_large());
     }
-    let settings = RequestSettings::new(submission.options.clone(), submission.archive.is_some())?;
-    let name = submission.name.clone();
-    let arguments = submission.options.args.clone();
-    // The analysis of a long script would delay other requests.
-    let reading = run_blocking(move || {
-        let file = JobSource { name: &name, path: Path::new(&name), text: &text, arguments };
-        Ok(source::read(file, &settings, now))
-    });
-    reading.await?.map_err(|error| ApiError::of_reading(error, &submission.name))
+    let arguments = options.args.clone().unwrap_or_default();
+    Ok(Some(JobText { name: name.clone(), text, arguments, is_command: job.is_none() }))
 }
 
 async fn scan(
     spec: &JobSpec,
-    archive: Option<&UploadDir>,
+    archive: Option<&ReceivedUpload>,
     warnings: Arc<Warnings>,
 ) -> ApiResult<PendingUploads> {
     let Some(archive) = archive else { return Ok(PendingUploads::default()) };
     let spec = spec.clone();
-    let root = archive.path().to_owned();
+    let root = archive.root();
     let scanning = run_blocking(move || {
         PendingUploads::in_archive(&spec, &root, &*warnings).map_err(|it| it.fault)
     });
-    scanning.await.map_err(|fault| {
-        ApiError::from(fault)
-            .with_hint("each input is a path in the archive, and its links stay inside that path")
-    })
+    let place = archive.top_folder.as_ref().map(|top| format!("`{}` of ", top.display()));
+    let hint = format!(
+        "each input is a path in {}the archive, and its links stay inside that path",
+        place.unwrap_or_default()
+    );
+    scanning.await.map_err(|fault| ApiError::from(fault).with_hint(hint))
 }
 
 async fn read_body(request: &mut ApiRequest, user: &PrincipalView) -> ApiResult<Submission> {
@@ -214,13 +247,18 @@ async fn read_body(request: &mut ApiRequest, user: &PrincipalView) -> ApiResult<
         let job = read_all(&env, &mut request.body, JOB_BYTES_MAX).await?.ok_or_else(too_large)?;
         let extension = if content_type.contains("toml") { ".toml" } else { "" };
         let name = format!("{JOB_NAME}{extension}");
-        return Ok(Submission { job, name, options: SubmitOptions::default(), archive: None });
+        return Ok(Submission {
+            job: Some(job),
+            name,
+            options: SubmitOptions::default(),
+            archive: None,
+        });
     }
     let boundary = multer::parse_boundary(content_type).map_err(|error| malformed(&error))?;
     let allowance = AtomicUsize::new(FORM_BYTES_MAX);
     let mut parts = multer::Multipart::new(paced(&mut request.body, &allowance), boundary);
     let mut job = None;
-    let mut name = String::new();
+    let mut name = JOB_NAME.to_owned();
     let mut options = None;
     let mut archive = None;
     while let Some(mut part) =
@@ -242,7 +280,11 @@ async fn read_body(request: &mut ApiRequest, user: &PrincipalView) -> ApiResult<
             }
             "upload" if archive.is_none() => {
                 allowance.store(usize::MAX, Ordering::Relaxed);
-                archive = Some(unpack(&env, part, request.server.upload_bytes_max).await?);
+                let storage = storage_bound(&mut request.session.client, user).await?;
+                let limits = &request.server.access.limits;
+                let bytes_max = request.server.upload_bytes_max;
+                let space = UploadSpace::new(limits, &request.session.tenant, bytes_max, storage)?;
+                archive = Some(Box::pin(ReceivedUpload::receive(&env, part, space)).await?);
                 allowance.store(FORM_BYTES_MAX, Ordering::Relaxed);
             }
             name => {
@@ -250,8 +292,11 @@ async fn read_body(request: &mut ApiRequest, user: &PrincipalView) -> ApiResult<
             }
         }
     }
-    let job = job.ok_or_else(|| malformed(&"the part `job` is missing"))?;
-    Ok(Submission { job, name, options: options.unwrap_or_default(), archive })
+    let options = options.unwrap_or_default();
+    if let Some(archive) = archive.as_mut().filter(|_| options.keep_top_folder) {
+        archive.top_folder = None;
+    }
+    Ok(Submission { job, name, options, archive })
 }
 
 fn file_name(part: &multer::Field<'_>) -> ApiResult<String> {
@@ -299,45 +344,4 @@ fn too_large() -> ApiError {
 fn malformed(why: &dyn std::fmt::Display) -> ApiError {
     ApiError::invalid(format!("cannot read the form: {why}"))
         .with_hint(format!("send it like this: {HOW_TO_SEND}"))
-}
-
-/// Unpacks the archive while it arrives. If the request is dropped, the thread meets the end of its
-/// input and removes the folder.
-async fn unpack(env: &Env, mut part: multer::Field<'_>, bytes_max: u64) -> ApiResult<UploadDir> {
-    let (sender, receiver) = mpsc::channel(4);
-    let unpacking = run_blocking(move || {
-        let created = UploadDir::create().and_then(|dir| Ok((Directory::open(dir.path())?, dir)));
-        let (directory, dir) =
-            created.map_err(|error| io_fault("create", b"a temporary folder", &error))?;
-        let source = ChannelReader { receiver, chunk: Bytes::new() };
-        Ok(archive::unpack(source, &directory, bytes_max).map(|()| dir))
-    });
-    let receiving = async move {
-        while let Some(chunk) = next_chunk(env, &mut part).await? {
-            if sender.send(chunk).await.is_err() {
-                break;
-            }
-        }
-        ApiResult::Ok(())
-    };
-    let (received, unpacked) = tokio::join!(receiving, unpacking);
-    received?;
-    unpacked?
-}
-
-struct ChannelReader {
-    receiver: mpsc::Receiver<Bytes>,
-    chunk: Bytes,
-}
-
-impl Read for ChannelReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.is_empty() {
-            let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };
-            self.chunk = chunk;
-        }
-        let count = buffer.len().min(self.chunk.len());
-        self.chunk.copy_to_slice(&mut buffer[..count]);
-        Ok(count)
-    }
 }

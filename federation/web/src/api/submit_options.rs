@@ -3,39 +3,57 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use federation_client::jobs::source::{ClientSettings, Overrides, ScriptCaller};
+use federation_client::jobs::source::{
+    ClientSettings, Directives, Overrides, ResourceOverrides, ScriptCaller,
+};
 use jiff::tz::{Offset, TimeZone};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use specs::job::JobSpec;
 use specs::job::buckets::is_url;
-use specs::job::files::normalize;
-use specs::jobfile::{self, JobFileError, OneOrMany, RawExpose, RawInput, RawJobFile, RawOutputs};
+use specs::job::files::{Upload, normalize};
+use specs::jobfile::{
+    self, JobFileError, OneOrMany, RawExpose, RawInput, RawJobFile, RawOutputs, RawSpec, parse_span,
+};
 
 use crate::error::{ApiError, ApiResult};
 
 pub(super) const HOW_TO_SEND: &str = "curl -F job=@train.yaml -F upload=@code.tar.gz URL";
 
-/// Settings that override the submitted file.
+/// Settings that override the submitted file. With `from_job`, an empty text or list removes one.
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SubmitOptions {
+    /// A command for `/bin/sh`, or the text of a script, in place of the part `job`.
+    pub(super) command: Option<String>,
+    /// An earlier job, whose settings and uploads apply unless the request changes them.
+    pub(super) from_job: Option<String>,
     /// The arguments of a script.
-    pub(super) args: Vec<String>,
-    /// Variables, as `--env`.
-    env: BTreeMap<String, String>,
+    pub(super) args: Option<Vec<String>>,
+    /// The job's name, as `--name`.
+    name: Option<String>,
+    /// The GPUs of all nodes together, as `--gpus`.
+    gpus: Option<u64>,
+    /// The time limit, such as `2h`, as `--time`.
+    time: Option<String>,
+    /// The container image, as `--image`.
+    image: Option<String>,
+    /// The name under which the job's `MASTER_PORT` is published, as `--expose`.
+    expose: Option<String>,
+    /// The path that answers once the exposed server is ready.
+    ready: Option<String>,
+    /// If a zip file has only one folder, the job starts beside that folder, and not in it.
+    pub(super) keep_top_folder: bool,
+    /// Variables, as `--env`. Null removes one.
+    env: BTreeMap<String, Option<String>>,
     /// An absolute directory on the nodes, as `--workdir`.
     workdir: Option<String>,
     /// The paths to keep when the job ends, as `--outputs`: `PATH` or `PATH=s3://BUCKET/KEY`.
-    outputs: Vec<String>,
+    outputs: Option<Vec<String>>,
     /// The account to charge, as `--account`.
     account: Option<String>,
     /// The events at which the caller gets a message, as `--notify`.
-    notify: Vec<String>,
-    /// The name of the endpoint that the job serves, as `--expose`.
-    expose: Option<String>,
-    /// The path that shows whether its server is ready, as `--ready`.
-    ready: Option<String>,
+    notify: Option<Vec<String>>,
     caller: ScriptCaller,
     /// The caller's time zone in seconds east of UTC, for `#SBATCH --begin`.
     utc_offset_seconds: i32,
@@ -43,9 +61,11 @@ pub(crate) struct SubmitOptions {
 
 /// All that a request adds to its file.
 pub(crate) struct RequestSettings {
-    options: SubmitOptions,
+    pub(super) options: SubmitOptions,
     offset: Offset,
-    has_archive: bool,
+    pub(super) has_archive: bool,
+    /// The uploads of the earlier job.
+    pub(super) stored: Vec<Upload>,
 }
 
 impl SubmitOptions {
@@ -58,45 +78,114 @@ impl SubmitOptions {
 }
 
 impl RequestSettings {
-    pub(crate) fn new(options: SubmitOptions, has_archive: bool) -> ApiResult<Self> {
-        let directories =
-            [("workdir", &options.workdir), ("caller.directory", &options.caller.directory)];
+    pub(crate) fn new(mut options: SubmitOptions, has_archive: bool) -> ApiResult<Self> {
+        if options.from_job.is_none() {
+            options.outputs.take_if(|list| list.is_empty());
+            options.notify.take_if(|list| list.is_empty());
+        }
+        let workdir =
+            options.workdir.clone().filter(|it| !it.is_empty() || options.from_job.is_none());
+        let directories = [("workdir", &workdir), ("caller.directory", &options.caller.directory)];
         for (name, directory) in directories {
             if directory.as_ref().is_some_and(|path| !path.starts_with('/')) {
                 return Err(ApiError::invalid(format!("`{name}` is not an absolute path"))
                     .with_hint("name a directory that the nodes have, such as `/shared/project`"));
             }
         }
-        if has_archive && options.workdir.is_some() {
+        if has_archive && workdir.is_some() {
             return Err(ApiError::invalid("a job with an archive cannot have a `workdir`")
                 .with_hint("remove one of them; the job starts in a copy of the archive"));
         }
         let offset = Offset::from_seconds(options.utc_offset_seconds)
             .map_err(|_| ApiError::invalid("`utc_offset_seconds` is more than a day"))?;
-        Ok(Self { options, offset, has_archive })
+        Ok(Self { options, offset, has_archive, stored: Vec::new() })
+    }
+
+    fn set_gpus(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
+        let Some(total) = self.options.gpus else { return Ok(()) };
+        if spec.slurm.script.as_ref().is_some_and(|script| script.resources.is_some()) {
+            return self.resources().apply(spec);
+        }
+        let nodes = spec.replicas.nodes.unwrap_or(1).max(1);
+        if !total.is_multiple_of(nodes) {
+            let reason = format!("a total of {total} cannot be divided evenly among {nodes} nodes");
+            return Err(JobFileError::new(jobfile::Path::of("spec.resources.gpus.count"), reason)
+                .with_hint(format!("ask for a multiple of {nodes}")));
+        }
+        spec.resources.gpus.count = Some(total / nodes);
+        spec.resources.gpus.milli = None;
+        Ok(())
+    }
+
+    fn set_expose(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
+        if let Some(name) = self.options.expose.clone() {
+            let ready = spec.expose.take().and_then(|expose| expose.ready);
+            spec.expose = (!name.is_empty()).then_some(RawExpose { name, ready });
+        }
+        let ready = self.options.ready.as_deref();
+        if let Some(expose) = &mut spec.expose {
+            set_text(&mut expose.ready, ready);
+        } else if ready.is_some_and(|path| !path.is_empty()) {
+            let field = jobfile::Path::of("spec.expose.ready");
+            return Err(JobFileError::new(field, "it needs an exposed name"));
+        }
+        Ok(())
+    }
+
+    /// The stored uploads that stay. A new archive replaces the work folder and all that came from
+    /// an archive. The command line records absolute paths.
+    fn kept_uploads(&self, inputs: &mut Vec<RawInput>) -> Vec<&Upload> {
+        if !self.has_archive {
+            return self.stored.iter().collect();
+        }
+        let kept = Vec::from_iter(self.stored.iter().filter(|it| it.from.starts_with('/')));
+        inputs.retain(|input| {
+            input.to.as_deref() != Some(".") || kept.iter().all(|it| it.from != input.from)
+        });
+        kept
     }
 }
 
 impl ClientSettings for RequestSettings {
     fn convert_file(&self, mut file: RawJobFile) -> Result<JobSpec, JobFileError> {
-        let SubmitOptions { env, workdir, outputs, account, notify, .. } = &self.options;
-        file.spec.run.env.extend(env.clone());
-        if let Some(workdir) = workdir {
-            file.spec.run.workdir.clone_from(workdir);
+        let options = &self.options;
+        if let Some(name) = &options.name {
+            file.metadata.name.clone_from(name);
         }
-        if !outputs.is_empty() {
-            file.spec.outputs = Some(RawOutputs::from_flags(outputs));
+        let spec = &mut file.spec;
+        for (name, value) in &options.env {
+            spec.run.env.remove(name);
+            spec.run.env.extend(value.clone().map(|value| (name.clone(), value)));
         }
-        if account.is_some() {
-            file.spec.account.clone_from(account);
+        if let Some(workdir) = &options.workdir {
+            spec.run.workdir.clone_from(workdir);
         }
-        if !notify.is_empty() {
-            file.spec.notify = Some(OneOrMany::Many(notify.clone()));
+        if let Some(outputs) = &options.outputs {
+            spec.outputs = (!outputs.is_empty()).then(|| RawOutputs::from_flags(outputs));
         }
-        let SubmitOptions { expose, ready, .. } = &self.options;
-        RawExpose::set(&mut file.spec.expose, expose.as_deref(), ready.as_deref());
-        confine_inputs(&mut file, self.has_archive)?;
-        JobSpec::try_from(file)
+        if let Some(notify) = &options.notify {
+            spec.notify = (!notify.is_empty()).then(|| OneOrMany::Many(notify.clone()));
+        }
+        set_text(&mut spec.account, options.account.as_deref());
+        set_text(&mut spec.time.limit, options.time.as_deref());
+        set_text(&mut spec.run.image, options.image.as_deref());
+        self.set_gpus(spec)?;
+        self.set_expose(spec)?;
+        if self.has_archive && options.from_job.is_some() && !spec.run.workdir.is_empty() {
+            let reason = "a job with an archive cannot have a working directory";
+            return Err(JobFileError::new(jobfile::Path::of("spec.run.workdir"), reason)
+                .with_hint("remove one of them; the job starts in a copy of the archive"));
+        }
+        let kept = self.kept_uploads(&mut spec.inputs);
+        confine_inputs(&mut file, self.has_archive, &kept)?;
+        let mut spec = JobSpec::try_from(file)?;
+        for upload in spec.files.iter_mut().flat_map(|files| &mut files.uploads) {
+            if let Some(stored) = kept.iter().find(|stored| stored.from == upload.from) {
+                upload.folder.clone_from(&stored.folder);
+                upload.file_name.clone_from(&stored.file_name);
+            }
+        }
+        Ok(spec)
     }
 
     fn caller(&self, _script: &Path) -> Result<ScriptCaller, String> {
@@ -111,8 +200,21 @@ impl ClientSettings for RequestSettings {
 }
 
 impl Overrides for RequestSettings {
+    fn directives(&self, directives: &mut Directives) {
+        if let Some(name) = &self.options.name {
+            directives.set("job-name", name.clone());
+        }
+        if let Some(limit) = self.options.time.as_deref().and_then(parse_span) {
+            directives.set("time", format!("0:{}", limit.0 / 1_000));
+        }
+    }
+
+    fn resources(&self) -> ResourceOverrides {
+        ResourceOverrides { gpus: self.options.gpus, ..ResourceOverrides::default() }
+    }
+
     fn keeps_files(&self) -> bool {
-        self.has_archive || !self.options.outputs.is_empty()
+        self.has_archive || self.options.outputs.is_some()
     }
 
     fn convert(&self, mut file: RawJobFile) -> Result<JobSpec, JobFileError> {
@@ -136,22 +238,36 @@ impl Overrides for RequestSettings {
         }
         let option = match path.to_string().split('[').next()? {
             "spec.run.workdir" if workdir.is_some() => "workdir",
-            "spec.outputs" if !outputs.is_empty() => "outputs",
+            "spec.outputs" if outputs.is_some() => "outputs",
             "spec.account" if account.is_some() => "account",
-            "spec.expose.name" if self.options.expose.is_some() => "expose",
+            "spec.notify" if notify.is_some() => "notify",
+            "metadata.name" if self.options.name.is_some() => "name",
+            "spec.resources.gpus.count" if self.options.gpus.is_some() => "gpus",
+            "spec.time.limit" if self.options.time.is_some() => "time",
+            "spec.run.image" if self.options.image.is_some() => "image",
+            "spec.expose" | "spec.expose.name" if self.options.expose.is_some() => "expose",
             "spec.expose.ready" if self.options.ready.is_some() => "ready",
-            "spec.notify" if !notify.is_empty() => "notify",
             _ => return None,
         };
         Some(format!("`{option}`"))
     }
 }
 
+fn set_text(field: &mut Option<String>, option: Option<&str>) {
+    if let Some(text) = option {
+        *field = (!text.is_empty()).then(|| text.to_owned());
+    }
+}
+
 /// Confines the inputs to the archive. It becomes the work folder, unless an input already does.
-fn confine_inputs(file: &mut RawJobFile, has_archive: bool) -> Result<(), JobFileError> {
+fn confine_inputs(
+    file: &mut RawJobFile,
+    has_archive: bool,
+    kept: &[&Upload],
+) -> Result<(), JobFileError> {
     let mut has_work_folder = false;
     for (index, input) in file.spec.inputs.iter().enumerate().filter(|(_, it)| it.job.is_none()) {
-        if is_url(&input.from) {
+        if is_url(&input.from) || kept.iter().any(|stored| stored.from == input.from) {
             continue;
         }
         let field = jobfile::Path::of("spec.inputs").index(index).key("from");

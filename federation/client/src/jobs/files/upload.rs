@@ -72,7 +72,7 @@ impl PendingUploads {
     pub fn in_archive(spec: &JobSpec, root: &Path, observer: &dyn Observer) -> ClientResult<Self> {
         let mut folders = BTreeMap::new();
         let Some(files) = &spec.files else { return Ok(Self { folders }) };
-        for upload in &files.uploads {
+        for upload in files.uploads.iter().filter(|upload| upload.folder.is_none()) {
             let from = &upload.from;
             let path = root.join(normalize(from).map_err(ClientError::usage)?);
             if !path.exists() {

@@ -1,29 +1,43 @@
-//! Unpacks a caller's tar archive, with or without gzip, into an empty folder.
+//! Unpacks a caller's zip file or tar archive, with or without gzip, into an empty folder.
+
+pub(crate) mod space;
+mod zip_file;
 
 use std::cell::Cell;
 use std::fmt::Display;
 use std::io::{self, Read, Write};
 
 use fabric_files::directory::{Directory, io_fault};
-use fabric_files::manifest::{ENTRIES_MAX, Entry, EntryKind};
+use fabric_files::manifest::{Entry, EntryKind};
 use fabric_files::path;
 use flate2::read::MultiGzDecoder;
 use specs::codec::Blob;
-use specs::job::files::size_text;
 use tar::EntryType;
 
 use crate::error::{ApiError, ApiResult};
+use space::UploadSpace;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// Other formats by their first two bytes.
-const OTHER_FORMATS: [([u8; 2], &str); 4] =
-    [(*b"PK", "zip"), ([0xfd, b'7'], "xz"), (*b"BZ", "bzip2"), ([0x28, 0xb5], "zstd")];
+const OTHER_FORMATS: [([u8; 2], &str); 5] = [
+    (*b"7z", "7z"),
+    (*b"Ra", "rar"),
+    ([0xfd, b'7'], "xz"),
+    (*b"BZ", "bzip2"),
+    ([0x28, 0xb5], "zstd"),
+];
 /// The most that is read between two files. The library holds extended headers in memory.
 const HEADER_BYTES_MAX: u64 = 4 << 20;
 const COPY_BYTES: usize = 256 << 10;
 const FOLDER_MODE: u32 = 0o755;
 /// The server has to read each file again, whatever its mode in the archive.
 const OWNER_READS: u32 = 0o400;
+
+#[derive(Debug)]
+pub(crate) struct ArchiveFacts {
+    pub(crate) is_zip: bool,
+    pub(crate) warning: Option<String>,
+}
 
 /// Fails when more than the allowance is read.
 struct Metered<'a, R> {
@@ -44,27 +58,36 @@ impl<R: Read> Read for Metered<'_, R> {
 pub(crate) fn unpack(
     mut source: impl Read,
     directory: &Directory,
-    bytes_max: u64,
-) -> ApiResult<()> {
-    let mut magic = [0; 2];
+    space: &mut UploadSpace,
+) -> ApiResult<ArchiveFacts> {
+    let mut magic = [0; 4];
     source.read_exact(&mut magic).map_err(|error| damaged(&error))?;
     let source = magic.as_slice().chain(source);
+    let is_zip = zip_file::MAGICS.contains(&magic);
+    let mut unpacker = Unpacker {
+        directory,
+        space,
+        facts: ArchiveFacts { is_zip, warning: None },
+        last_parent: Vec::new(),
+        buffer: vec![0; COPY_BYTES],
+    };
+    if is_zip {
+        zip_file::unpack(source, &mut unpacker)?;
+    } else {
+        unpack_tar(source, [magic[0], magic[1]], &mut unpacker)?;
+    }
+    Ok(unpacker.facts)
+}
+
+fn unpack_tar(source: impl Read, magic: [u8; 2], unpacker: &mut Unpacker<'_>) -> ApiResult<()> {
     let inner: Box<dyn Read> =
         if magic == GZIP_MAGIC { Box::new(MultiGzDecoder::new(source)) } else { Box::new(source) };
     let allowance = Cell::new(HEADER_BYTES_MAX);
     let mut archive = tar::Archive::new(Metered { inner, allowance: &allowance });
-    let mut unpacker = Unpacker {
-        directory,
-        bytes_max,
-        bytes: 0,
-        entries: 0,
-        last_parent: Vec::new(),
-        buffer: vec![0; COPY_BYTES],
-    };
     for entry in archive.entries().map_err(|error| damaged(&error))? {
         let mut entry =
             entry.map_err(|error| match OTHER_FORMATS.iter().find(|it| it.0 == magic) {
-                Some((_, format)) if unpacker.entries == 0 => {
+                Some((_, format)) if unpacker.space.entries == 0 => {
                     damaged(&format_args!("it is {format}"))
                 }
                 Some(_) | None => damaged(&error),
@@ -91,9 +114,8 @@ fn is_file(kind: EntryType) -> bool {
 
 struct Unpacker<'a> {
     directory: &'a Directory,
-    bytes_max: u64,
-    bytes: u64,
-    entries: usize,
+    space: &'a mut UploadSpace,
+    facts: ArchiveFacts,
     /// A folder that exists. Consecutive entries mostly share it.
     last_parent: Vec<u8>,
     buffer: Vec<u8>,
@@ -101,7 +123,8 @@ struct Unpacker<'a> {
 
 impl Unpacker<'_> {
     fn add(&mut self, entry: &mut tar::Entry<'_, impl Read>) -> ApiResult<()> {
-        self.count_entry()?;
+        let target = entry.link_name_bytes().unwrap_or_default().into_owned();
+        self.space.add_entry(entry.path_bytes().len() + target.len())?;
         let kind = entry.header().entry_type();
         // `git archive` records its commit in such a header.
         if kind.is_pax_global_extensions() {
@@ -123,7 +146,6 @@ impl Unpacker<'_> {
         }
         self.create_parents(&name)?;
         let mode = entry.header().mode().map_err(|error| damaged(&error))?;
-        let target = entry.link_name_bytes().unwrap_or_default().into_owned();
         if is_file(kind) {
             let size = entry.size();
             self.write_file(&name, mode, size, entry)
@@ -136,16 +158,6 @@ impl Unpacker<'_> {
         }
     }
 
-    fn count_entry(&mut self) -> ApiResult<()> {
-        self.entries += 1;
-        if self.entries > ENTRIES_MAX {
-            return Err(ApiError::too_large(format!(
-                "the archive has more than {ENTRIES_MAX} entries"
-            )));
-        }
-        Ok(())
-    }
-
     /// An archive need not list the folders of its files.
     fn create_parents(&mut self, name: &[u8]) -> ApiResult<()> {
         if path::parent(name) == self.last_parent {
@@ -153,7 +165,7 @@ impl Unpacker<'_> {
         }
         for folder in path::ancestors(name) {
             if self.directory.open_directory(folder).is_err() {
-                self.count_entry()?;
+                self.space.add_entry(folder.len())?;
                 let created = self.directory.create_directory(folder, FOLDER_MODE);
                 created.map_err(|error| not_created(name, &error))?;
             }
@@ -169,19 +181,19 @@ impl Unpacker<'_> {
         size: u64,
         content: &mut impl Read,
     ) -> ApiResult<()> {
-        self.bytes = self.bytes.saturating_add(size);
-        if self.bytes > self.bytes_max {
-            let message = format!("the archive unpacks to more than {}", size_text(self.bytes_max));
-            return Err(ApiError::too_large(message)
-                .with_hint("leave out large files, or raise --max-upload of `federation web`"));
-        }
+        self.space.add_content(size)?;
+        let unreadable = if self.facts.is_zip { zip_file::damaged } else { damaged };
         let file = self.directory.create_file(name, mode | OWNER_READS);
         let mut file = file.map_err(|error| not_created(name, &error))?;
         let mut left = size;
         while left > 0 {
             let piece =
                 &mut self.buffer[..usize::try_from(left).unwrap_or(usize::MAX).min(COPY_BYTES)];
-            content.read_exact(piece).map_err(|error| damaged(&error))?;
+            content.read_exact(piece).map_err(|error| unreadable(&error))?;
+            if left == size && self.facts.warning.is_none() {
+                self.facts.warning = line_end_warning(name, piece);
+            }
+            self.space.add_written(piece.len() as u64)?;
             file.write_all(piece).map_err(|error| io_fault("unpack", name, &error))?;
             left -= piece.len() as u64;
         }
@@ -205,7 +217,7 @@ impl Unpacker<'_> {
     fn create_link(&self, name: Vec<u8>, target: Vec<u8>) -> ApiResult<()> {
         if !path::is_safe_link(&name, &target) {
             return Err(refused(&name, "is a symbolic link that may lead outside")
-                .with_hint("leave it out, or pack its target with `tar --dereference`"));
+                .with_hint("leave it out, or replace it with a copy of its target"));
         }
         let link = Entry {
             path: Blob(name),
@@ -220,6 +232,15 @@ impl Unpacker<'_> {
     }
 }
 
+/// An uploaded file is never changed, and a shell's own message does not name this cause.
+fn line_end_warning(name: &[u8], beginning: &[u8]) -> Option<String> {
+    let mut lines = beginning.split(|byte| *byte == b'\n');
+    (name.ends_with(b".sh") && lines.next()?.ends_with(b"\r")).then(|| {
+        let name = path::display(name);
+        format!("`{name}` has Windows line ends, which a shell cannot run; save it with LF")
+    })
+}
+
 /// The path without `./` and repeated slashes.
 fn relative_path(name: &[u8]) -> ApiResult<Vec<u8>> {
     if name.starts_with(b"/") {
@@ -232,7 +253,8 @@ fn relative_path(name: &[u8]) -> ApiResult<Vec<u8>> {
     Ok(names.join(&b'/'))
 }
 
-const HOW_TO_PACK: &str = "pack the content of a folder: `tar -czf code.tar.gz -C FOLDER .`";
+const HOW_TO_PACK: &str =
+    "send a zip file of a folder, or pack its content: `tar -czf code.tar.gz -C FOLDER .`";
 
 fn refused(name: &[u8], why: &str) -> ApiError {
     let name = path::display(&name[..name.len().min(500)]);
@@ -262,6 +284,11 @@ mod tests {
     use flate2::write::GzEncoder;
 
     use super::*;
+    use crate::limits::{ServerLimits, Tenant};
+
+    fn space(bytes_max: u64) -> UploadSpace {
+        UploadSpace::new(&ServerLimits::new(false), &Tenant::Unknown, bytes_max, None).unwrap()
+    }
 
     /// An entry's type, its name, and its content or target.
     type TestEntry<'a> = (EntryType, &'a str, &'a str);
@@ -297,7 +324,7 @@ mod tests {
         let outer = tempfile::tempdir().unwrap();
         let root = outer.path().join("root");
         fs::create_dir(&root).unwrap();
-        let error = unpack(bytes, &Directory::open(&root).unwrap(), 10).unwrap_err();
+        let error = unpack(bytes, &Directory::open(&root).unwrap(), &mut space(10)).unwrap_err();
         assert_eq!(fs::read_dir(outer.path()).unwrap().count(), 1);
         error.summary()
     }
@@ -316,7 +343,8 @@ mod tests {
         ]);
         for bytes in [gzip(&plain), plain] {
             let root = tempfile::tempdir().unwrap();
-            unpack(bytes.as_slice(), &Directory::open(root.path()).unwrap(), 9).unwrap();
+            unpack(bytes.as_slice(), &Directory::open(root.path()).unwrap(), &mut space(9))
+                .unwrap();
             assert_eq!(fs::read_to_string(root.path().join("src/link")).unwrap(), "new");
             let mode = fs::metadata(root.path().join("copy")).unwrap().permissions().mode();
             assert_eq!(mode & 0o7777, 0o755);
