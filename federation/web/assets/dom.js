@@ -51,11 +51,12 @@ export function errorNote({ message, hint }) {
  * @param {string} url
  * @param {RequestInit} options
  * @param {string} lostHint What to do if the answer is lost.
+ * @param {(url: string, options: RequestInit) => Promise<Response>} send
  * @returns {Promise<{document?: any, error?: ApiError}>}
  */
-export async function post(url, options, lostHint) {
+export async function post(url, options, lostHint, send = fetch) {
   try {
-    const response = await fetch(url, { method: "POST", ...options });
+    const response = await send(url, { method: "POST", ...options });
     const body = await response.json();
     if (response.ok) return { document: body };
     const hint = response.status === 401 ? "sign in again in another tab, then repeat this" : body.hint;

@@ -1,15 +1,24 @@
-// The editor of job files and scripts: its examples, "Check" and "Submit".
+// The form and the editor of job files: "Run again", the examples, "Check" and "Submit".
 
 import { create, errorNote, find, newKey, post, prose } from "./dom.js";
+import { changedOptions, fillFields } from "./submit_fields.js";
+import { archiveOf, filesText, scriptText, startFiles } from "./submit_files.js";
 
 /** @typedef {{site?: string, constraint: string, change: string}} Reason */
 
 /** A submission that is repeated after a lost answer has the same key, and creates no second job. */
 let key = newKey();
+/** The file name of the script in the form, if it has one. */
+let scriptName = "";
+/** The language and the text of the earlier job. */
+let earlierProgram = "";
 
 /** @param {HTMLElement} form */
 export function start(form) {
-  const editor = find(form, "textarea", HTMLTextAreaElement);
+  const editor = find(form, "#job", HTMLTextAreaElement);
+  startFiles(form);
+  if (form.dataset.from) fillFrom(form, editor, form.dataset.from);
+  form.querySelector("#script")?.addEventListener("change", () => openScript(form, editor));
   form.addEventListener("input", () => {
     key = newKey();
   });
@@ -32,29 +41,139 @@ export function start(form) {
 /**
  * @param {HTMLElement} form
  * @param {HTMLTextAreaElement} editor
+ * @param {string} job
+ */
+async function fillFrom(form, editor, job) {
+  const url = `/api/v1/jobs/${encodeURIComponent(job)}/form`;
+  const { document: earlier, error } = await post(url, { method: "GET" }, "Reload the page.");
+  if (error) return showError(form, error);
+  const notes = [create("h2", "", `From ${earlier.name}`)];
+  if (earlier.uploaded_files) {
+    form.dataset.hasUploads = "true";
+    const files = filesText(earlier.uploaded_files, earlier.uploaded_bytes);
+    notes.push(create("p", "", `The new job gets the same ${files}, unless you choose others.`));
+  }
+  if (earlier.jobs > 1) notes.push(create("p", "", `It is an array of ${earlier.jobs} jobs.`));
+  if (earlier.has_checkpoint) {
+    const advice = "To continue from the last checkpoint, choose “Resume job” on the earlier job’s page.";
+    notes.push(create("p", "", `It starts from the beginning. ${advice}`));
+  }
+  const card = find(form, "[data-earlier]", HTMLElement);
+  card.replaceChildren(...notes);
+  card.hidden = false;
+  find(form, "[data-fields]", HTMLElement).inert = false;
+  const language = form.querySelector("select");
+  if (!language) {
+    editor.value = earlier.job_file;
+    return;
+  }
+  fillFields(form, earlier);
+  setScript(form, editor, earlier.script, earlier.command ?? "");
+  earlierProgram = language.value + editor.value;
+  if (earlier.command === null) {
+    for (const field of [editor, language, find(form, "#script", HTMLInputElement)]) field.disabled = true;
+    editor.placeholder = "The command stays. The editor can change it.";
+  }
+  card.append(
+    create("p", "", "Settings that the form does not show stay as they were. The editor can change them."),
+    create("details", "", create("summary", "", "All settings"), create("pre", "", earlier.job_file)),
+  );
+}
+
+/**
+ * @param {HTMLElement} form
+ * @param {HTMLTextAreaElement} editor
+ */
+async function openScript(form, editor) {
+  const input = find(form, "#script", HTMLInputElement);
+  const file = input.files?.[0];
+  if (!file) return;
+  try {
+    setScript(form, editor, file.name, await scriptText(file));
+  } catch (error) {
+    if (!(error instanceof Error)) throw error;
+    showError(form, error);
+  }
+  // The same file can be opened again after a change.
+  input.value = "";
+}
+
+/**
+ * @param {HTMLElement} form
+ * @param {HTMLTextAreaElement} editor
+ * @param {string} name
+ * @param {string} text
+ */
+function setScript(form, editor, name, text) {
+  scriptName = name;
+  editor.value = text;
+  find(form, "#language", HTMLSelectElement).value = /\.py$/i.test(name) ? "python" : "shell";
+}
+
+/**
+ * The name under which a text of the form is sent. The server selects the interpreter by it, unless
+ * the text has a `#!` line. A command has no name.
+ * @param {string} language
+ * @param {string} text
+ */
+function fileName(language, text) {
+  if (text.startsWith("#!")) return scriptName || "script";
+  if (/^(\s*(#.*|---)\n)*\s*(apiVersion|kind):/.test(text)) return "job";
+  if (language === "python") return /\.py$/i.test(scriptName) ? scriptName : "script.py";
+  if (/\.(sh|bash|sbatch|slurm)$/i.test(scriptName)) return scriptName;
+  return scriptName && "script.sh";
+}
+
+/**
+ * @param {HTMLElement} form
+ * @param {HTMLTextAreaElement} editor
+ */
+function requestBody(form, editor) {
+  const body = new FormData();
+  const options = changedOptions(form);
+  options.from_job = form.dataset.from || undefined;
+  options.keep_top_folder = !find(form, "#enter", HTMLInputElement).checked;
+  options.utc_offset_seconds = -60 * new Date().getTimezoneOffset();
+  const language = form.querySelector("select")?.value;
+  if (/^\s+#!/.test(editor.value)) editor.value = editor.value.trimStart();
+  if (!language || language + editor.value !== earlierProgram) {
+    const name = language ? fileName(language, editor.value) : "job";
+    // A text field would get CR LF as its line ends.
+    if (name) body.append("job", new Blob([editor.value]), name);
+    else options.command = editor.value;
+  }
+  body.append("options", JSON.stringify(options));
+  const archive = archiveOf(form);
+  if (archive) body.append("upload", archive, "upload");
+  return body;
+}
+
+/**
+ * @param {HTMLElement} form
+ * @param {HTMLTextAreaElement} editor
  * @param {boolean} isCheck
  */
 async function send(form, editor, isCheck) {
   const result = find(form, "[data-result]", HTMLElement);
-  const archive = find(form, "[type=file]", HTMLInputElement).files?.[0];
-  const body = new FormData();
-  // A text field would get CR LF as its line ends.
-  body.append("job", new Blob([editor.value]), "job");
+  /** @type {FormData} */
+  let body;
   try {
-    body.append("options", JSON.stringify(readOptions(form)));
+    body = requestBody(form, editor);
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw error;
-    result.replaceChildren(errorNote(error));
-    result.scrollIntoView({ block: "nearest" });
-    return;
+    return showError(form, error);
   }
-  if (archive) body.append("upload", archive);
   const focused = document.activeElement;
   setBusy(form, true);
   result.replaceChildren(create("p", "muted", isCheck ? "Checking…" : "Submitting…"));
-  const options = { body, headers: { "idempotency-key": key } };
-  const hint = "It is safe to send the same job again: it is submitted at most once.";
-  const answer = await post(`/api/v1/jobs?dry_run=${isCheck}`, options, hint);
+  const progress = create("progress", "");
+  progress.ariaLabel = "Upload";
+  let hint = "It is safe to send the same job again: it is submitted at most once.";
+  if (body.has("upload")) {
+    result.append(progress);
+    hint += " If a file has changed since you chose it, choose it again.";
+  }
+  const answer = await post(`/api/v1/jobs?dry_run=${isCheck}`, {}, hint, (url) => upload(url, body, progress));
   setBusy(form, false);
   if (focused instanceof HTMLElement) focused.focus();
   if (answer.error) {
@@ -68,43 +187,36 @@ async function send(form, editor, isCheck) {
   result.scrollIntoView({ block: "nearest" });
 }
 
-/** @param {HTMLElement} form */
-function readOptions(form) {
-  return {
-    args: words(field(form, "args")),
-    env: Object.fromEntries(words(field(form, "env")).map(variable)),
-    workdir: field(form, "workdir") || undefined,
-    outputs: words(field(form, "outputs")),
-    account: field(form, "account") || undefined,
-    notify: words(field(form, "notify")),
-    utc_offset_seconds: -60 * new Date().getTimezoneOffset(),
-  };
+/**
+ * Unlike `fetch`, this reports how much is sent.
+ * @param {string} url
+ * @param {FormData} body
+ * @param {HTMLProgressElement} progress
+ * @returns {Promise<Response>}
+ */
+function upload(url, body, progress) {
+  return new Promise((resolve, reject) => {
+    const request = new XMLHttpRequest();
+    request.open("POST", url);
+    request.setRequestHeader("idempotency-key", key);
+    request.upload.addEventListener("progress", ({ loaded, total }) => {
+      if (loaded < total) progress.value = loaded / total;
+      else progress.removeAttribute("value");
+    });
+    request.addEventListener("load", () => resolve(new Response(request.response, { status: request.status })));
+    request.addEventListener("loadend", reject);
+    request.send(body);
+  });
 }
 
 /**
  * @param {HTMLElement} form
- * @param {string} id
+ * @param {import("./dom.js").ApiError} error
  */
-function field(form, id) {
-  return find(form, `#${id}`, HTMLInputElement).value.trim();
-}
-
-/**
- * Splits a text at the spaces outside of quotes, and removes the quotes. Nothing is expanded.
- * @param {string} text
- */
-function words(text) {
-  const quoted = /"[^"]*"|'[^']*'/g;
-  if (/["']/.test(text.replace(quoted, ""))) throw new SyntaxError(`A quote is not closed in \`${text}\`.`);
-  const found = text.match(/(?:"[^"]*"|'[^']*'|\S)+/g) ?? [];
-  return found.map((word) => word.replace(quoted, (part) => part.slice(1, -1)));
-}
-
-/** @param {string} word */
-function variable(word) {
-  const equals = word.indexOf("=");
-  if (equals < 1) throw new SyntaxError(`Write the variable \`${word}\` as \`NAME=VALUE\`.`);
-  return [word.slice(0, equals), word.slice(equals + 1)];
+function showError(form, error) {
+  const result = find(form, "[data-result]", HTMLElement);
+  result.replaceChildren(errorNote(error));
+  result.scrollIntoView({ block: "nearest" });
 }
 
 /**

@@ -115,11 +115,11 @@ impl EarlierJob {
         let files = spec.files.as_deref().cloned().unwrap_or_default();
         let folders = files.uploads.iter().flat_map(|upload| &upload.folder);
         let outputs = files.outputs.iter().map(|path| {
-            let export = files.exports.iter().find(|export| export.path == *path);
+            let export = files.exports.iter().find(|export| export.from == *path);
             let target = export.map(|export| format!("={}", export.to)).unwrap_or_default();
             format!("{}{target}", shown(path))
         });
-        let gpus = u64::from(spec.gpus_per_node.0) * u64::from(spec.max_nodes());
+        let gpus = u64::from(spec.gpus().0);
         let time = Some(spec.time_limit).filter(|limit| *limit > Millis::ZERO);
         JobFormDocument {
             command: program.map(|program| program.text),

@@ -40,7 +40,7 @@ pub(crate) struct SubmitOptions {
     image: Option<String>,
     /// The name under which the job's `MASTER_PORT` is published, as `--expose`.
     expose: Option<String>,
-    /// The path that answers once the exposed server is ready.
+    /// The path that answers once the exposed server is ready, as `--ready`.
     ready: Option<String>,
     /// If a zip file has only one folder, the job starts beside that folder, and not in it.
     pub(super) keep_top_folder: bool,
@@ -117,19 +117,13 @@ impl RequestSettings {
         Ok(())
     }
 
-    fn set_expose(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
-        if let Some(name) = self.options.expose.clone() {
-            let ready = spec.expose.take().and_then(|expose| expose.ready);
-            spec.expose = (!name.is_empty()).then_some(RawExpose { name, ready });
-        }
-        let ready = self.options.ready.as_deref();
+    fn set_expose(&self, spec: &mut RawSpec) {
+        let SubmitOptions { expose, ready, .. } = &self.options;
+        RawExpose::set(&mut spec.expose, expose.as_deref(), ready.as_deref());
+        spec.expose.take_if(|_| expose.as_deref() == Some(""));
         if let Some(expose) = &mut spec.expose {
-            set_text(&mut expose.ready, ready);
-        } else if ready.is_some_and(|path| !path.is_empty()) {
-            let field = jobfile::Path::of("spec.expose.ready");
-            return Err(JobFileError::new(field, "it needs an exposed name"));
+            set_text(&mut expose.ready, ready.as_deref());
         }
-        Ok(())
     }
 
     /// The stored uploads that stay. A new archive replaces the work folder and all that came from
@@ -170,7 +164,7 @@ impl ClientSettings for RequestSettings {
         set_text(&mut spec.time.limit, options.time.as_deref());
         set_text(&mut spec.run.image, options.image.as_deref());
         self.set_gpus(spec)?;
-        self.set_expose(spec)?;
+        self.set_expose(spec);
         if self.has_archive && options.from_job.is_some() && !spec.run.workdir.is_empty() {
             let reason = "a job with an archive cannot have a working directory";
             return Err(JobFileError::new(jobfile::Path::of("spec.run.workdir"), reason)

@@ -32,6 +32,8 @@ static ASSETS: &[Asset] = assets![
     "secrets.js",
     "style.css",
     "submit.js",
+    "submit_fields.js",
+    "submit_files.js",
     "terminal.js",
     "tokens.js",
 ];

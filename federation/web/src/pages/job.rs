@@ -52,7 +52,8 @@ struct JobPage<'a> {
     restart: Option<Action>,
     cancel: Option<Action>,
     why: Vec<WaitReason>,
-    reruns: Vec<Action>,
+    resume: Option<Action>,
+    rerun_link: Option<String>,
     error_output: String,
     failed_task: u32,
     /// The origin of an exposed job that has not ended.
@@ -119,8 +120,9 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
         && !shown.spec.launch.is_interactive
         && request.may_call(Method::JobSubmit)
     {
-        page.reruns = Action::reruns(view.id, &name, can_resume);
+        page.resume = can_resume.then(|| Action::resume_job(view.id, &name));
     }
+    page.rerun_link = rerun_link(request, &shown, &view.id.to_string());
     if !view.state.is_terminal() && !view.cancel_requested && request.may_call(Method::JobCancel) {
         page.cancel = Some(Action::cancel(&view.id.to_string(), &name, None));
     }
@@ -164,6 +166,7 @@ async fn show_array(request: &mut PageRequest, shown: &ShownJobs) -> ApiResult<P
     let elements = JobList::new(request, &format!("/jobs/{member}%5B*%5D"), &query, &overview);
     let content = JobContent::Array { progress: Bar::of_elements(overview.counts), elements };
     let mut page = JobPage::new(shown, first, content);
+    page.rerun_link = rerun_link(request, shown, &selector);
     let name = first.spec.name();
     page.headline = format!("{name}: {}", jobs::headline(overview.counts, "element"));
     let unlisted = first.spec.array.saturating_sub(overview.counts.total());
@@ -208,7 +211,8 @@ impl<'a> JobPage<'a> {
             restart: None,
             cancel: None,
             why: Vec::new(),
-            reruns: Vec::new(),
+            resume: None,
+            rerun_link: None,
             error_output: String::new(),
             failed_task: job_logs::failed_task(view),
             address: None,
@@ -235,6 +239,14 @@ fn address(request: &PageRequest, shown: &ShownJobs, view: &JobView) -> Option<S
     let account = job::account(view).parse().ok()?;
     let endpoint = shown.spec.expose.as_ref()?.endpoint(account, &view.submitter)?;
     Some(domain.origin(endpoint.label().as_str()))
+}
+
+/// A running job has the link too: a server is updated by a changed copy.
+fn rerun_link(request: &PageRequest, shown: &ShownJobs, selector: &str) -> Option<String> {
+    let is_notebook = shown.spec.expose.as_ref().is_some_and(|expose| expose.is_personal);
+    let is_repeatable = !is_notebook && !shown.spec.launch.is_interactive;
+    (is_repeatable && request.may_call(Method::JobSubmit))
+        .then(|| link("/submit", &[("from", selector)]))
 }
 
 fn headline(view: &JobView, name: &str, now: Timestamp) -> String {

@@ -1,10 +1,11 @@
-//! `/submit`: an editor for job files and scripts. `assets/submit.js` sends them to the HTTP API.
+//! `/submit`: a form, and an editor for job files. `assets/submit.js` sends them to the HTTP API.
 
 use askama::Template;
 use specs::wire::method::Method;
 
 use super::request::{PageAnswer, PageRequest, screen};
 use crate::error::ApiResult;
+use crate::widgets::text::link;
 
 struct JobExample {
     title: &'static str,
@@ -31,7 +32,12 @@ const EXAMPLES: &[JobExample] = &[
 
 #[derive(Template)]
 #[template(path = "submit.html")]
-struct SubmitPage {
+struct SubmitPage<'a> {
+    /// The job that is run again; usually empty.
+    from: &'a str,
+    is_editor: bool,
+    form_link: String,
+    editor_link: String,
     examples: &'static [JobExample],
 }
 
@@ -39,7 +45,15 @@ pub(super) fn show(request: &PageRequest) -> ApiResult<PageAnswer> {
     if !request.may_call(Method::JobSubmit) {
         return Err(Method::JobSubmit.refusal(request.user.user.as_str()).into());
     }
-    screen("Submit a job", &SubmitPage { examples: EXAMPLES })
+    let from = request.parameters.text("from");
+    let page = SubmitPage {
+        from,
+        is_editor: request.parameters.flag("editor")?,
+        form_link: link("/submit", &[("from", from)]),
+        editor_link: link("/submit", &[("from", from), ("editor", "true")]),
+        examples: EXAMPLES,
+    };
+    screen("Submit a job", &page)
 }
 
 #[cfg(test)]

@@ -79,22 +79,8 @@ impl Action {
         }
     }
 
-    /// The ways to submit an ended job again.
-    pub(crate) fn reruns(job: JobId, name: &str, has_checkpoint: bool) -> Vec<Self> {
-        let mut rerun = Self {
-            id: "rerun".into(),
-            label: "Run again",
-            question: format!("Run {name} again?"),
-            effect: "A new job with the same spec starts from the beginning.".into(),
-            command: format!("federation job rerun {job}"),
-            route: format!("/api/v1/jobs/{job}/rerun"),
-            reason: None,
-        };
-        if !has_checkpoint {
-            return vec![rerun];
-        }
-        rerun.effect += " To continue from the last checkpoint, choose “Resume job” instead.";
-        let resume = Self {
+    pub(crate) fn resume_job(job: JobId, name: &str) -> Self {
+        Self {
             id: "resume".into(),
             label: "Resume job",
             question: format!("Resume {name}?"),
@@ -102,8 +88,7 @@ impl Action {
             command: format!("federation job rerun --resume {job}"),
             route: format!("/api/v1/jobs/{job}/rerun?resume=true"),
             reason: None,
-        };
-        vec![resume, rerun]
+        }
     }
 
     pub(crate) fn remove_secret(SecretView { name, account, .. }: &SecretView) -> Self {

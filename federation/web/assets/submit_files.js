@@ -1,0 +1,111 @@
+// The files of a submission. A folder and single files travel as a tar archive, which refers to them
+// without reading them into memory.
+
+import { find } from "./dom.js";
+
+const BLOCK_BYTES = 512;
+const NAME_BYTES_MAX = 100;
+/** A browser does not tell which files are programs. */
+const MODE = "0000755";
+const SCRIPT_BYTES_MAX = 128 << 10;
+const encoder = new TextEncoder();
+
+/**
+ * @param {HTMLElement} form
+ * @returns {{files: Map<string, File>, archive?: File, hasGit: boolean}}
+ */
+function selection(form) {
+  const files = new Map();
+  let hasGit = false;
+  for (const file of find(form, "#folder", HTMLInputElement).files ?? []) {
+    const names = file.webkitRelativePath.split("/").slice(1);
+    if (names.includes(".git")) hasGit = true;
+    else files.set(names.join("/") || file.name, file);
+  }
+  const single = [...(find(form, "#upload", HTMLInputElement).files ?? [])];
+  for (const file of single) files.set(file.name, file);
+  // The server explains the formats that it does not read.
+  const isArchive = files.size === 1 && /\.(zip|tar|tgz|tar\.\w+|7z|rar)$/i.test(single[0]?.name ?? "");
+  return { files, archive: isArchive ? single[0] : undefined, hasGit };
+}
+
+/** @param {HTMLElement} form */
+export function startFiles(form) {
+  form.addEventListener("change", () => describe(form));
+  find(form, "[data-chosen] button", HTMLButtonElement).addEventListener("click", () => {
+    for (const id of ["#folder", "#upload"]) find(form, id, HTMLInputElement).value = "";
+    form.dispatchEvent(new Event("input"));
+    describe(form);
+  });
+  describe(form);
+}
+
+/** @param {HTMLElement} form */
+function describe(form) {
+  const { files, archive, hasGit } = selection(form);
+  const bytes = [...files.values()].reduce((sum, file) => sum + file.size, 0);
+  const content = archive ? `the content of ${archive.name}` : filesText(files.size, bytes);
+  const replaces = form.dataset.hasUploads ? ", in place of the earlier files" : "";
+  const text = `The job starts with ${content}${hasGit ? ", without .git" : ""}${replaces}.`;
+  find(form, "[data-chosen] span", HTMLElement).textContent = text;
+  find(form, "[data-chosen]", HTMLElement).hidden = files.size === 0;
+  find(form, ".choice", HTMLElement).hidden = !/\.zip$/i.test(archive?.name ?? "");
+}
+
+/**
+ * @param {number} count
+ * @param {number} bytes
+ */
+export function filesText(count, bytes) {
+  const power = Math.min(3, Math.floor(Math.log2(bytes || 1) / 10));
+  const size = `${Number((bytes / 1024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB"][power]}`;
+  return `${count} ${count === 1 ? "file" : "files"} (${size})`;
+}
+
+/** @param {HTMLElement} form */
+export function archiveOf(form) {
+  const { files, archive } = selection(form);
+  if (archive || files.size === 0) return archive;
+  const entries = [...files].flatMap(([path, file]) => entry(path, "0", file));
+  return new Blob([...entries, new Uint8Array(2 * BLOCK_BYTES)]);
+}
+
+/**
+ * An entry in the format of GNU tar.
+ * @param {string} path
+ * @param {string} type
+ * @param {Blob} content
+ * @returns {BlobPart[]}
+ */
+function entry(path, type, content) {
+  const name = encoder.encode(path);
+  const header = new Uint8Array(BLOCK_BYTES);
+  header.set(name.subarray(0, NAME_BYTES_MAX));
+  header.set(encoder.encode(MODE), 100);
+  // The first bit marks a binary size, which may exceed 8 GiB.
+  header[124] = 0x80;
+  new DataView(header.buffer).setBigUint64(128, BigInt(content.size));
+  header.set(encoder.encode(`        ${type}`), 148);
+  header.set(encoder.encode("ustar  "), 257);
+  const checksum = header.reduce((sum, byte) => sum + byte, 0);
+  header.set(encoder.encode(`${checksum.toString(8).padStart(6, "0")}\0`), 148);
+  const longName = name.length > NAME_BYTES_MAX ? entry("././@LongLink", "L", new Blob([path, "\0"])) : [];
+  return [...longName, header, content, new Uint8Array((BLOCK_BYTES - (content.size % BLOCK_BYTES)) % BLOCK_BYTES)];
+}
+
+/**
+ * The text of a script in UTF-8, or in UTF-16 as Windows saves it.
+ * @param {File} file
+ */
+export async function scriptText(file) {
+  const advice = "Send it with the files, and write a command that runs it.";
+  if (file.size > SCRIPT_BYTES_MAX) throw new SyntaxError(`\`${file.name}\` is too large for a script. ${advice}`);
+  if (/\.ipynb$/i.test(file.name)) throw new SyntaxError(`\`${file.name}\` is a notebook. Open it in JupyterLab.`);
+  const bytes = new Uint8Array(await file.arrayBuffer());
+  const encoding = { 254: "utf-16be", 255: "utf-16le" }[bytes[0] ?? 0] ?? "utf-8";
+  const text = new TextDecoder(encoding).decode(bytes);
+  if (text.includes("\0") || text.includes("\uFFFD")) {
+    throw new SyntaxError(`\`${file.name}\` is not a text in UTF-8. Save it with that encoding.`);
+  }
+  return text;
+}
