@@ -127,6 +127,10 @@ web:
     annotations: {}
     # The Secret with the certificate.
     tlsSecret: ""
+    # Each endpoint and notebook gets a host name under this domain, such as `gpu-apps.example.net`.
+    appsDomain: ""
+    # The Secret with the wildcard certificate for that domain.
+    appsTlsSecret: ""
   resources: {}
   storage: {size: 64Mi, className: null}
 

@@ -13,6 +13,12 @@ spec:
 {{- with $ingress.host }}
 {{- $args = append $args (printf "--public-url=https://%s" .) }}
 {{- end }}
+{{- $hosts := list $ingress.host }}
+{{- with $ingress.appsDomain }}
+{{- $_ := required "web.ingress.appsDomain needs web.ingress.host" $ingress.host }}
+{{- $args = append $args (printf "--apps-domain=%s" .) }}
+{{- $hosts = append $hosts (printf "*.%s" .) }}
+{{- end }}
 {{- $ports := list (dict "name" "http" "containerPort" 7170) }}
 {{- $probe := dict "tcpSocket" (dict "port" "http") }}
 {{ include "spillway.statefulSet" (merge (dict "replicas" 1 "args" $args "ports" $ports "probe" $probe) $this) }}
@@ -32,9 +38,17 @@ spec:
       {{- with $ingress.tlsSecret }}
       secretName: {{ . }}
       {{- end }}
+    {{- if $ingress.appsDomain }}
+    - hosts: [{{ quote (last $hosts) }}]
+      {{- with $ingress.appsTlsSecret }}
+      secretName: {{ . }}
+      {{- end }}
+    {{- end }}
   rules:
-    - host: {{ quote $ingress.host }}
+    {{- range $hosts }}
+    - host: {{ quote . }}
       http:
         paths:
-          - {path: /, pathType: Prefix, backend: {service: {name: {{ .Release.Name }}-web, port: {name: http}}}}
+          - {path: /, pathType: Prefix, backend: {service: {name: {{ $.Release.Name }}-web, port: {name: http}}}}
+    {{- end }}
 {{- end }}

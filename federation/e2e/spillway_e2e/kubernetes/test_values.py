@@ -28,6 +28,7 @@ class Values(unittest.TestCase):
             "store.storage.storageClass=fast": "storageClass",
             "controller.resources.request.cpu=1": "request",
             "engines.a40.sharedClaim=work": "engines.a40.sharedClaim",
+            "web.ingress.appsDomain=apps.test": "web.ingress.host",
             "engine.maxNodes=0": "maxNodes",
             "engines.a40.declar=a40:8": "declar",
             "engines.A_40.declare=a40:8": "A_40",
@@ -54,6 +55,14 @@ class Values(unittest.TestCase):
         self.assertEqual(source["secret"], {"name": "hub", "items": [{"key": ".dockerconfigjson", "path": "hub"}]})
         self.assertIn(f"--registry-auth={folder}/hub", engine["args"])
         self.assertIn(f"--account-registry-auth=@giga={folder}/hub", engine["args"])
+
+    def test_an_apps_domain_gets_a_wildcard_rule_and_its_certificate(self) -> None:
+        ingress = {"host": "gpu.test", "appsDomain": "apps.test", "appsTlsSecret": "apps"}
+        spec = self.objects("Ingress", {"web.ingress": ingress})["berlin-web"]["spec"]
+        self.assertEqual([rule["host"] for rule in spec["rules"]], ["gpu.test", "*.apps.test"])
+        self.assertEqual(spec["tls"][1], {"hosts": ["*.apps.test"], "secretName": "apps"})
+        pod = self.objects("StatefulSet", {"web.ingress": ingress})["berlin-web"]["spec"]["template"]["spec"]
+        self.assertIn("--apps-domain=apps.test", pod["containers"][0]["args"])
 
     def test_a_channel_adds_a_sender_with_its_own_token(self) -> None:
         flags = ["--webhook-url-file=/hook/url"]
