@@ -55,6 +55,7 @@ BROWSER: list[Need] = [Venv(), Program(CHROMIUM)]
 
 SUITES = {
     "sessions": Suite(Kind.UNITTEST, "sessions", programs("setsid")),
+    "endpoints": Suite(Kind.UNITTEST, "endpoints", programs("openssl")),
     "data-prefetch": Suite(Kind.UNITTEST, "data.test_prefetch"),
     "health-checks": Suite(Kind.UNITTEST, "nodes.test_health_checks", programs("flock setsid")),
     "usage": Suite(Kind.UNITTEST, "usage"),
