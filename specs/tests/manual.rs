@@ -29,6 +29,7 @@ fn every_metric_is_described() {
         "fabric/daemon/src/collection_gauge.rs",
         "federation/controller/src/metrics.rs",
         "federation/controller/src/timings.rs",
+        "federation/web/src/apps/metrics.rs",
         "gpu-agent/daemon/src/metrics.rs",
         "gpu-agent/daemon/src/metrics/gpu_exporter.rs",
         "gpu-agent/daemon/src/metrics/inputs.rs",

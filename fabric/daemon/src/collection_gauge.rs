@@ -48,6 +48,19 @@ pub async fn serve(
     address: SocketAddr,
     measure: impl Fn(&CollectionGauge) + Send + Sync + 'static,
 ) -> Result<(), Fault> {
+    serve_with(env, address, Registry::new(), measure).await
+}
+
+/// As [`serve`], with further metrics.
+///
+/// # Errors
+/// The address cannot be bound.
+pub async fn serve_with(
+    env: &Env,
+    address: SocketAddr,
+    further: Registry,
+    measure: impl Fn(&CollectionGauge) + Send + Sync + 'static,
+) -> Result<(), Fault> {
     let listener = TcpListener::bind(address).await.map_err(|error| {
         Fault::new(FaultCode::Conflict, format!("cannot serve metrics on {address}: {error}"))
             .with_hint("choose another address with --metrics")
@@ -58,7 +71,7 @@ pub async fn serve(
         let registry = Registry::new();
         registry.register(Box::new(ProcessCollector::for_self()))?;
         measure(&CollectionGauge::register(&registry)?);
-        TextEncoder::new().encode_to_string(&registry.gather())
+        TextEncoder::new().encode_to_string(&[registry.gather(), further.gather()].concat())
     }));
     Ok(())
 }

@@ -333,6 +333,11 @@ impl Connection {
         self.inner.id
     }
 
+    /// Lets the other side open as many streams as a store relays.
+    pub fn widen_for_sessions(&self) {
+        crate::settings::widen_for_sessions(&self.inner.quinn);
+    }
+
     /// Closes the connection immediately. Unread data may be lost, so only the side that has read
     /// the last response should close.
     pub fn close(&self, reason: &str) {

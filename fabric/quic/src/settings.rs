@@ -160,6 +160,11 @@ pub(crate) fn crowded_server_config(usual: &ServerConfig, role: Role) -> ServerC
     config
 }
 
+/// Allows twice a store's limit, because closed streams are returned in batches.
+pub(crate) fn widen_for_sessions(connection: &quinn::Connection) {
+    connection.set_max_concurrent_bi_streams((2 * SESSION_STREAMS_MAX).into());
+}
+
 /// Raises the stream and flow control limits for a controller or a store.
 pub(crate) fn widen(connection: &quinn::Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(CONTROLLER_REQUESTS_MAX));

@@ -85,8 +85,10 @@ pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
     let server = WebServer::bind(client, options).await?;
     if let Some(address) = args.metrics {
         let collections = server.collections();
-        collection_gauge::serve(app.env(), address, move |it| it.measure("web", &collections))
-            .await?;
+        collection_gauge::serve_with(app.env(), address, server.metrics(), move |it| {
+            it.measure("web", &collections)
+        })
+        .await?;
     }
     let stopped = shutdown_signal(app, || server.reload())?;
     print_ready(app, args.format, &server)?;

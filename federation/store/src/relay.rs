@@ -16,7 +16,9 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{LeaseId, SiteId};
 use specs::unit::Millis;
 use specs::wire::method::{Method, rpc};
-use specs::wire::session::{OpenSessions, SessionQuery, SessionRoute, StreamFrame, StreamRequest};
+use specs::wire::session::{
+    OpenSessions, SessionKind, SessionQuery, SessionRoute, StreamFrame, StreamRequest,
+};
 
 use crate::store::Store;
 use table::{NextHop, RelayTable, RelayedSession};
@@ -45,6 +47,10 @@ impl Relay {
         let (sender, mut receiver) = lane.split();
         let first = self.store.env.timeout(REQUEST_SPAN, receiver.recv()).await.ok().flatten();
         let Some(request) = first.and_then(|it| StreamRequest::decode(&it).ok()) else { return };
+        // A gateway's connection carries the streams of all tenants.
+        if request.session.kind == SessionKind::Serve {
+            connection.widen_for_sessions();
+        }
         // The stream counts against the limits until its queue is written.
         let admitted = self.table.admit(connection, &request.session);
         let fault = match &admitted {

@@ -35,7 +35,7 @@ const SHARED_HINT: &str = "send `Authorization: Bearer TOKEN`; create a token on
 pub(crate) struct SiteAccess {
     pub(crate) limits: ServerLimits,
     /// Each request gets a clone.
-    client: Mutex<Client>,
+    client: Arc<Mutex<Client>>,
     /// Absent on a shared server.
     personal_token: Option<String>,
     /// By the digest of the token's secret.
@@ -83,7 +83,7 @@ impl SiteAccess {
     pub(crate) fn shared(client: Client) -> Self {
         Self {
             limits: ServerLimits::new(true),
-            client: Mutex::new(client),
+            client: Arc::new(Mutex::new(client)),
             personal_token: None,
             logins: Mutex::default(),
             open_requests: Mutex::default(),
@@ -108,6 +108,11 @@ impl SiteAccess {
     /// A client with the server's own login.
     pub(crate) fn own_client(&self) -> Client {
         self.client.lock().clone()
+    }
+
+    /// The origin of these clients, for a task that keeps its connection and certificate current.
+    pub(crate) fn client_cell(&self) -> Arc<Mutex<Client>> {
+        self.client.clone()
     }
 
     pub(crate) fn personal_token(&self) -> Option<&str> {

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //!   listener ─▶ routes ─▶ access: whose request is it? ─▶ api ───▶ federation-client ─▶ the site
-//!                  ├─▶ openapi                         └▶ pages ─┘
-//!                  └─▶ sign_in ─▶ federation-oidc ─▶ the provider
+//!      │           ├─▶ openapi                         └▶ pages ─┘
+//!      │           └─▶ sign_in ─▶ federation-oidc ─▶ the provider
+//!      └─▶ apps: a host under the apps domain ─▶ replicas ─▶ a store ─▶ a job's server
 //! ```
 //!
 //! # Invariants
@@ -25,6 +26,7 @@ mod limits;
 mod listener;
 mod openapi;
 mod pages;
+mod replicas;
 mod request;
 mod response;
 mod routes;
@@ -34,5 +36,7 @@ mod upload_dir;
 mod widgets;
 
 pub use listener::tls::TlsFiles;
+pub use replicas::ReplicaTable;
+pub use replicas::readiness::JobReadiness;
 pub use server::{AppsOptions, WebOptions, WebServer};
 pub use sign_in::OidcOptions;

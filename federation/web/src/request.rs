@@ -23,9 +23,12 @@ use crate::browser::apps_domain::AppsDomain;
 use crate::browser::{BrowserPolicy, Cookie, is_navigation};
 use crate::error::{ApiError, ApiResult};
 use crate::listener::RemoteAddress;
+use crate::replicas::ReplicaTable;
 
 /// How long a caller may pause while it sends a body.
 const BODY_IDLE_SPAN: Millis = Millis(60_000);
+/// How long the rest of a refused body is discarded.
+const DISCARD_SPAN: Millis = Millis(10_000);
 /// The largest body with parameters.
 const PARAMETER_BYTES_MAX: usize = 64 << 10;
 
@@ -36,13 +39,14 @@ pub(crate) struct ServerState {
     pub(crate) browser: BrowserPolicy,
     /// Absent if this server passes no requests on to endpoints.
     pub(crate) apps_domain: Option<AppsDomain>,
+    pub(crate) replicas: ReplicaTable,
     /// The links that sign in at the personal servers of peers.
     pub(crate) peer_links: Mutex<BTreeMap<SiteId, String>>,
     pub(crate) is_behind_proxy: bool,
     pub(crate) upload_bytes_max: u64,
 }
 
-specs::collections!(ServerState: access);
+specs::collections!(ServerState: access, replicas);
 
 impl ServerState {
     /// The session of the request's bearer token, or else of its cookie.
@@ -66,6 +70,15 @@ impl ServerState {
         let connected = parts.extensions.get::<RemoteAddress>().map(|address| address.0);
         forwarded.or(connected).map(|address| address.to_string()).unwrap_or_default()
     }
+}
+
+/// Reads the rest of a body for a while. A caller that is still sending would otherwise get a reset
+/// connection in place of the error.
+pub(crate) fn discard(env: &Env, body: BodyDataStream) {
+    let timer = env.clone();
+    env.spawn(async move {
+        let _ = timer.timeout(DISCARD_SPAN, body.all(async |chunk| chunk.is_ok())).await;
+    });
 }
 
 pub(crate) struct ApiRequest {

@@ -6,17 +6,21 @@ use std::sync::Arc;
 use axum::http::Uri;
 use federation_client::{Client, ClientError, ClientResult};
 use parking_lot::Mutex;
-use specs::collection_sizes::Collections;
+use prometheus::Registry;
+use specs::collection_sizes::{CollectionSizes, Collections};
 use specs::fault::FaultCode;
 use specs::unit::Millis;
 use specs::wire::client::{Empty, UserRole};
+use specs::wire::endpoint::ANNOUNCE_INTERVAL;
 use specs::wire::method::rpc;
 use tokio::net::TcpListener;
 
 use crate::access::SiteAccess;
+use crate::apps::Gateway;
 use crate::browser::BrowserPolicy;
 use crate::browser::apps_domain::AppsDomain;
 use crate::listener::tls::{Tls, TlsFiles, TlsSettings};
+use crate::replicas::ReplicaTable;
 use crate::request::ServerState;
 use crate::sign_in::{OidcOptions, SignInState};
 use crate::{listener, routes, upload_dir};
@@ -54,6 +58,19 @@ pub struct WebServer {
     tls: Option<Tls>,
     state: Arc<ServerState>,
     sign_in: Arc<SignInState>,
+    gateway: Arc<Gateway>,
+}
+
+struct ServerCollections {
+    sign_in: Arc<SignInState>,
+    gateway: Arc<Gateway>,
+}
+
+impl Collections for ServerCollections {
+    fn count_entries(&self, sizes: &mut CollectionSizes) {
+        self.sign_in.count_entries(sizes);
+        self.gateway.count_entries(sizes);
+    }
 }
 
 impl WebServer {
@@ -110,6 +127,7 @@ impl WebServer {
             if is_shared { SiteAccess::shared(client) } else { SiteAccess::personal(client) };
         let state = Arc::new(ServerState {
             site,
+            replicas: ReplicaTable::sharing(access.client_cell()),
             access,
             browser,
             apps_domain,
@@ -118,7 +136,9 @@ impl WebServer {
             upload_bytes_max,
         });
         let sign_in = Arc::new(SignInState::new(state.clone(), oidc));
-        Ok(Self { listener, address, tls, state, sign_in })
+        let gateway = Arc::new(Gateway::new(&state));
+        Box::pin(announce_apps_domain(&state)).await;
+        Ok(Self { listener, address, tls, state, sign_in, gateway })
     }
 
     /// The URL of the server, without a path.
@@ -131,7 +151,13 @@ impl WebServer {
     /// The collections that grow with the callers.
     #[must_use]
     pub fn collections(&self) -> impl Collections + Send + Sync + use<> {
-        self.sign_in.clone()
+        ServerCollections { sign_in: self.sign_in.clone(), gateway: self.gateway.clone() }
+    }
+
+    /// The metrics of requests to endpoints.
+    #[must_use]
+    pub fn metrics(&self) -> Registry {
+        self.gateway.registry()
     }
 
     /// The bearer token of a personal server.
@@ -182,12 +208,28 @@ impl WebServer {
                 self.state.access.stay_connected().await;
             }
         };
-        let router = routes::router(&self.state, &self.sign_in);
+        let announcing = async {
+            loop {
+                env.sleep(ANNOUNCE_INTERVAL).await;
+                Box::pin(announce_apps_domain(&self.state)).await;
+            }
+        };
+        let router = self.gateway.clone().in_front_of(routes::router(&self.state, &self.sign_in));
         let limits = &self.state.access.limits;
         tokio::select! {
             () = listener::accept(&env, &self.listener, self.tls.as_ref(), limits, router) => {}
             () = cleanup => {}
+            () = announcing => {}
         }
+    }
+}
+
+/// Lets the leader show the addresses of jobs. A site of an earlier release refuses the call.
+async fn announce_apps_domain(state: &ServerState) {
+    let Some(domain) = &state.apps_domain else { return };
+    let mut client = state.access.own_client();
+    if client.call(rpc::ExposedAnnounce, &domain.address()).await.is_ok() {
+        state.access.client_cell().lock().adopt_connection(&client);
     }
 }
 

@@ -36,8 +36,8 @@ use crate::pki::certificate;
 use crate::pool::{BULK, SESSIONS, SPARSE};
 use crate::service::{Request, Service};
 use crate::settings::{
-    ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, REQUESTS_MAX, SESSION_STREAMS_MAX,
-    SPARSE_RECHECK_SPAN, widen, widen_for_files,
+    ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, REQUESTS_MAX, SPARSE_RECHECK_SPAN,
+    widen, widen_for_files, widen_for_sessions,
 };
 use crate::trust::{Changes, Trust, TrustStore};
 use crate::verify::{Usage, good_at, verify_chain};
@@ -215,8 +215,7 @@ fn up(
         widen_for_files(&quinn, &shared.env.transfer_memory);
     }
     if class == SESSIONS && matches!(peer, Identity::Store { .. }) {
-        // Twice the limit, because closed streams are returned in batches.
-        quinn.set_max_concurrent_bi_streams((2 * SESSION_STREAMS_MAX).into());
+        widen_for_sessions(&quinn);
     }
     let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
     let facts = Facts { id, peer, peer_key, build, class, dialed, exporter };

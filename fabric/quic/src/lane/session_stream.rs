@@ -88,7 +88,10 @@ impl StreamSender {
     }
 
     /// Sends all data of the source, and then `Eof`.
-    async fn send_all(
+    ///
+    /// # Errors
+    /// The source or the check has failed. No `Eof` is sent.
+    pub async fn send_all(
         &self,
         mut source: impl AsyncRead + Unpin,
         check_end: impl FnOnce() -> io::Result<()>,

@@ -12,6 +12,7 @@ pub(crate) mod input;
 pub(crate) mod list;
 pub(crate) mod logs;
 mod lookup;
+mod ready;
 mod rerun;
 mod restart;
 mod sbatch;
@@ -59,6 +60,9 @@ pub(crate) async fn run(app: &App, command: JobCommand) -> Outcome<()> {
         JobCommand::Restart(args) => restart::run(app, args).await,
         JobCommand::Set(args) => set::run(app, args).await,
         JobCommand::Wait { job, format } => wait::run(app, &job, app.output(format)).await,
+        JobCommand::Ready { job, format } => {
+            Box::pin(ready::run(app, &job, app.output(format))).await
+        }
         JobCommand::Why { job, format } => why::run(app, &job, app.output(format)).await,
         JobCommand::Usage { job, format } => {
             crate::usage::job::run(app, job, app.output(format)).await
@@ -121,6 +125,13 @@ pub(crate) enum JobCommand {
     /// Wait until a job ends, and exit with the job's exit code
     Wait {
         /// A job name, number, id or id prefix
+        job: String,
+        #[command(flatten)]
+        format: FormatArgs,
+    },
+    /// Wait until the server of an exposed job takes requests
+    Ready {
+        /// A job's name or id; an array's name selects all its elements
         job: String,
         #[command(flatten)]
         format: FormatArgs,

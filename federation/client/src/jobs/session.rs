@@ -57,6 +57,12 @@ impl TaskAccess {
         Self { client: client.clone(), pool: client.pool(), task }
     }
 
+    /// Shares the connections to stores with other users of the pool.
+    #[must_use]
+    pub fn with_pool(self, pool: Pool) -> Self {
+        Self { pool, ..self }
+    }
+
     /// Fails if no session of that kind would open. The job need not run yet.
     pub async fn stores(&mut self, kind: SessionKind) -> ClientResult<SessionStores> {
         let Self { client, task, .. } = self;
@@ -98,6 +104,11 @@ impl TaskAccess {
         self.open(epoch, &StreamTarget::Watch(Empty {})).await
     }
 
+    /// Opens a session for the exposed port. Its first stream carries the node's notices.
+    pub async fn serve(&mut self, epoch: Epoch) -> ClientResult<NewSession> {
+        self.open(epoch, &StreamTarget::WatchReplica(Empty {})).await
+    }
+
     /// Retries within the client's timeout, while it is certain that no command has started.
     async fn open(&mut self, epoch: Epoch, target: &StreamTarget) -> ClientResult<NewSession> {
         let env = self.client.env().clone();
@@ -119,7 +130,9 @@ impl TaskAccess {
                 Ok(opened) => return Ok(opened),
                 Err(fault) => fault,
             };
-            let may_retry = fault.code.is_retryable() && fault.code != FaultCode::OutcomeUnknown;
+            let may_have_started =
+                fault.code == FaultCode::OutcomeUnknown && session.kind != SessionKind::Serve;
+            let may_retry = fault.code.is_retryable() && !may_have_started;
             if !may_retry || env.clock.now() >= deadline {
                 return Err(fault.into());
             }
@@ -155,6 +168,11 @@ impl TaskAccess {
 }
 
 impl OpenSession {
+    /// Connects to the attempt's exposed port.
+    pub async fn connect_exposed(&self) -> Result<SessionStream, Fault> {
+        self.stream(&StreamTarget::Exposed(Empty {})).await
+    }
+
     /// Listens on a loopback port of the attempt. The stream carries the listener's events.
     pub async fn listen(&self, port: u16) -> Result<SessionStream, Fault> {
         let stream = self.stream(&StreamTarget::Listen(port)).await;

@@ -90,6 +90,23 @@ class Job:
             _check_results(element.document)
         return self
 
+    def wait_ready(self: AnyJob, timeout: float | None = None) -> AnyJob:
+        """Returns when the server of an exposed job takes requests; for an array, that of each element.
+
+        Raises `SpillwayError` if one has ended, and `TimeoutError` after `timeout` seconds.
+        """
+        deadline = time.monotonic() + (FOREVER if timeout is None else timeout)
+        for element in self.elements:
+            for pause in pauses():
+                readiness = self._connection.json("GET", f"{job_path(element.id)}/ready")
+                if readiness["ready"]:
+                    break
+                if time.monotonic() >= deadline:
+                    raise TimeoutError(f"after {timeout} s, {readiness['reason']}")
+                time.sleep(max(0, min(pause, deadline - time.monotonic())))
+        self.refresh()
+        return self
+
     def result(self, timeout: float | None = None, *, trust: str | Iterable[str] = ()) -> Any:
         """Waits for a call of an `Executor`, and returns its value or raises its exception.
 

@@ -20,6 +20,7 @@ use specs::wire::method::rpc;
 
 use super::site::{CURSOR_HINT, DEFAULT_LIMIT};
 use crate::error::{ApiError, ApiResult};
+use crate::replicas::readiness::JobReadiness;
 use crate::request::{ApiRequest, Parameters};
 use crate::response::{self, BodyStream, BodyWriter};
 
@@ -79,6 +80,13 @@ pub(crate) async fn why(request: &mut ApiRequest) -> ApiResult<Response> {
     let selector = JobSelector { text: request.parameters.required("job")? };
     let answer = request.session.client.call(rpc::JobWhy, &selector).await?;
     Ok(response::document("JobWhy", to_json(JobWhyDocument::from(&answer)), None))
+}
+
+pub(crate) async fn ready(request: &mut ApiRequest) -> ApiResult<Response> {
+    let text: String = request.parameters.required("job")?;
+    let jobs = jobs::show::select(&mut request.session.client, &text).await?;
+    let readiness = JobReadiness::of(&request.server.replicas, &jobs).await?;
+    Ok(response::document("JobReadiness", to_json(readiness), None))
 }
 
 pub(crate) async fn restart(request: &mut ApiRequest) -> ApiResult<Response> {

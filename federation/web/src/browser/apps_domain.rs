@@ -2,6 +2,7 @@
 
 use axum::http::Uri;
 use federation_client::{ClientError, ClientResult};
+use specs::wire::endpoint::AppsAddress;
 
 /// Browsers and curl resolve every name under it to this machine.
 const LOCALHOST: &str = "localhost";
@@ -57,14 +58,19 @@ impl AppsDomain {
     /// The origin of an endpoint, as browsers write it.
     pub(crate) fn origin(&self, label: &str) -> String {
         let scheme = self.page.scheme_str().unwrap_or_default();
-        let default_port = if scheme == "https" { 443 } else { 80 };
+        format!("{scheme}://{label}.{}", self.address().authority)
+    }
+
+    pub(crate) fn address(&self) -> AppsAddress {
+        let is_https = self.page.scheme_str() == Some("https");
+        let default_port = if is_https { 443 } else { 80 };
         let port = self.page.port_u16().filter(|port| *port != default_port);
         let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-        format!("{scheme}://{label}{}{port}", self.suffix)
+        AppsAddress { is_https, authority: format!("{}{port}", self.name()) }
     }
 }
 
-pub(crate) fn is_label(text: &str) -> bool {
+fn is_label(text: &str) -> bool {
     (1..=LABEL_BYTES_MAX).contains(&text.len())
         && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }

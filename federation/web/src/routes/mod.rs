@@ -5,27 +5,21 @@ pub(crate) mod table;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::BodyDataStream;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
 use fabric_quic::env::Env;
-use futures::StreamExt;
 use specs::fault::FaultCode;
 use specs::released;
-use specs::unit::Millis;
 
 use crate::browser::accepts_html;
 use crate::error::{ApiError, ApiResult};
-use crate::request::{ApiRequest, Parameters, ServerState};
+use crate::request::{ApiRequest, Parameters, ServerState, discard};
 use crate::sign_in::{self, SignInState};
 use crate::{openapi, pages, response};
 use table::{ROUTES, Route, RouteAnswer, RouteBody};
-
-/// How long the rest of a refused body is discarded.
-const DISCARD_SPAN: Millis = Millis(10_000);
 
 pub(crate) fn router(server: &Arc<ServerState>, sign_in: &Arc<SignInState>) -> Router {
     let mut router = pages::router(server)
@@ -115,13 +109,4 @@ async fn answer(
     parameters.add_path(parts).await?;
     request.parameters = parameters;
     Ok(guard.hold_until_sent((route.handler)(request).await?))
-}
-
-/// Reads the rest of a body for a while. A caller that is still sending would otherwise get a reset
-/// connection in place of the error.
-fn discard(env: &Env, body: BodyDataStream) {
-    let timer = env.clone();
-    env.spawn(async move {
-        let _ = timer.timeout(DISCARD_SPAN, body.all(async |chunk| chunk.is_ok())).await;
-    });
 }

@@ -31,6 +31,7 @@ use crate::api::{
     endpoint_keys, events, files, jobs, overview, rerun, secrets, site, submit, tokens, usage,
 };
 use crate::error::ApiResult;
+use crate::replicas::readiness::JobReadiness;
 use crate::request::ApiRequest;
 
 pub(crate) struct Route {
@@ -198,6 +199,16 @@ pub(crate) static ROUTES: &[Route] = &[
         body: RouteBody::None,
         answer: RouteAnswer::Document("JobWhy", schema::<JobWhyDocument>),
         handler: |request| Box::pin(jobs::why(request)),
+    },
+    Route {
+        id: "getJobReadiness",
+        method: Method::GET,
+        path: "/jobs/{job}/ready",
+        summary: "Tell whether an exposed job takes requests, which `job ready` waits for",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::Document("JobReadiness", schema::<JobReadiness>),
+        handler: |request| Box::pin(jobs::ready(request)),
     },
     Route {
         id: "restartJob",

@@ -9,8 +9,8 @@ use crate::browser::cookies;
 
 /// The clients of Anthropic and Azure send their key in these.
 const KEY_HEADERS: [&str; 2] = ["x-api-key", "api-key"];
-/// These act on other hosts, on a reverse proxy, or on later sign-ins at this address.
-const REMOVED_FROM_RESPONSES: [&str; 10] = [
+/// These act on other hosts, or on later sign-ins at this address.
+const REMOVED_FROM_RESPONSES: [&str; 7] = [
     "access-control-allow-credentials",
     "access-control-allow-origin",
     "alt-svc",
@@ -18,9 +18,6 @@ const REMOVED_FROM_RESPONSES: [&str; 10] = [
     "nel",
     "service-worker-allowed",
     "strict-transport-security",
-    "x-accel-expires",
-    "x-accel-redirect",
-    "x-sendfile",
 ];
 
 #[derive(Clone, Copy)]
