@@ -27,6 +27,7 @@ use crate::endpoint::ExposedCommand;
 use crate::gpu::GpuCommand;
 use crate::help;
 use crate::job::JobCommand;
+use crate::job::notebook::NotebookArgs;
 use crate::node::NodeCommand;
 use crate::notify::NotifyCommand;
 use crate::options::{FormatArgs, Global};
@@ -91,6 +92,8 @@ pub(crate) enum Command {
     /// Manage the credentials with which jobs pull private container images
     #[command(subcommand)]
     Registry(RegistryCommand),
+    /// Start JupyterLab and open it; its folder returns with each start
+    Notebook(Box<NotebookArgs>),
     /// Manage the tokens and keys that jobs get with `--secret`
     #[command(subcommand)]
     Secret(SecretCommand),

@@ -14,6 +14,7 @@ const GROUPS: &[CommandGroup] = &[
         commands: &[
             "job",
             "endpoint",
+            "notebook",
             "data",
             "capacity",
             "secret",

@@ -241,6 +241,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Loan(command) => lending::loans(app, command).await,
         Command::Token(command) => Box::pin(access::api_token::run(app, command)).await,
         Command::Endpoint(command) => Box::pin(endpoint::run(app, command)).await,
+        Command::Notebook(args) => Box::pin(job::notebook::run(app, *args)).await,
         Command::Secret(command) => Box::pin(access::secret::run(app, command)).await,
         Command::Registry(command) => access::registry::run(app, command).await,
         Command::Usage(command) => Box::pin(usage::run(app, command)).await,

@@ -1,6 +1,6 @@
 //! Formats and prints output. Data is written to stdout, everything else to stderr.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, Color, Table};
@@ -237,6 +237,17 @@ pub(crate) fn raw_note(text: &str) {
     let mut out = io::stderr().lock();
     let _ = out.write_all(text.as_bytes());
     let _ = out.flush();
+}
+
+/// Asks for the confirmation of a deletion. False without a terminal.
+pub(crate) fn ask_user(terminal: Terminal) -> bool {
+    if !io::stdin().is_terminal() || !terminal.is_stderr {
+        return false;
+    }
+    error_bytes(b"Delete all of this? [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).is_ok()
+        && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
 /// Prints a command's error on stderr.

@@ -25,6 +25,7 @@ const MODULES = new Map([
   ["logs", "./logs.js"],
   ["map", "./map.js"],
   ["set-secret", "./secrets.js"],
+  ["start-notebook", "./notebooks.js"],
   ["submit", "./submit.js"],
 ]);
 /** @type {WeakSet<Element>} */

@@ -18,7 +18,7 @@ crate::message! {
     pub struct NotebookSettings {
         /// The first is the default. Without any, a notebook uses the programs of its node.
         1 => images: Vec<String>,
-        /// A shell command that starts Jupyter.
+        /// Jupyter's program and its arguments, quoted as in a shell.
         2 => command: String,
         /// Zero for none.
         3 => idle_limit: Millis,

@@ -81,6 +81,7 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("job files rm", Method::FilesRemove),
     ("registry login", Method::RegistryLogin),
     ("registry logout", Method::RegistryLogout),
+    ("notebook rm", Method::NotebookRemove),
     ("secret set", Method::SecretSet),
     ("secret rm", Method::SecretRemove),
     ("endpoint key add", Method::EndpointKeyAdd),

@@ -518,7 +518,7 @@ pub(super) fn environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-fn data_entry(text: &str) -> RawData {
+pub(super) fn data_entry(text: &str) -> RawData {
     let (name, to) =
         text.split_once(':').map_or((text, None), |(name, to)| (name, Some(to.into())));
     RawData { name: name.into(), to, size: None }

@@ -12,6 +12,7 @@ pub(crate) mod input;
 pub(crate) mod list;
 pub(crate) mod logs;
 mod lookup;
+pub(crate) mod notebook;
 mod ready;
 mod rerun;
 mod restart;

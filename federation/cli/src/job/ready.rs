@@ -31,7 +31,7 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     }
 }
 
-async fn wait(client: &mut Client, text: &str) -> Outcome<JobReadiness> {
+pub(super) async fn wait(client: &mut Client, text: &str) -> Outcome<JobReadiness> {
     let mut jobs = find(client, text).await?;
     // A user may see a job without the right to enter it, and would wait for ever.
     if let Some(job) = jobs.iter().find(|it| it.spec.expose.is_some() && !it.state.is_terminal()) {

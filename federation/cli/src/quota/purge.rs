@@ -1,7 +1,5 @@
 //! `federation quota rm --purge`: lists what it deletes, and asks before it deletes files.
 
-use std::io::{self, IsTerminal};
-
 use federation_client::Client;
 use federation_client::display::joined;
 use specs::fault::FaultCode;
@@ -13,7 +11,7 @@ use specs::wire::method::rpc;
 use crate::access::confirmation::Unconfirmed;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
-use crate::output::{error_bytes, note};
+use crate::output::{ask_user, note};
 
 pub(super) struct PurgeOptions {
     pub(super) is_confirmed: bool,
@@ -29,7 +27,7 @@ pub(super) async fn run(app: &App, account: AccountId, options: PurgeOptions) ->
         note("nothing is changed");
         return Ok(());
     }
-    if !contents.files.is_empty() && !options.is_confirmed && !ask_user(app) {
+    if !contents.files.is_empty() && !options.is_confirmed && !ask_user(app.terminal()) {
         let message = format!("{account} has stored files, and their deletion was not confirmed");
         return Err(Failure::new(FaultCode::Conflict, message).with_hint(
             "nothing is deleted; save what is needed with `federation job cp`, then add --yes",
@@ -87,15 +85,4 @@ fn note_names(heading: &str, names: &[impl ToString]) {
     if !names.is_empty() {
         note(&format!("{heading}: {}", joined(names)));
     }
-}
-
-/// False without a terminal.
-fn ask_user(app: &App) -> bool {
-    if !io::stdin().is_terminal() || !app.terminal().is_stderr {
-        return false;
-    }
-    error_bytes(b"Delete all of this? [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).is_ok()
-        && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }

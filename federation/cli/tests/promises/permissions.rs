@@ -31,6 +31,8 @@ job.show | job show done
 job.status | job state done
 job.wait | job wait done
 job.why | job why done
+notebook.list | notebook ls
+notebook.set | notebook set --idle-limit 2h
 files.list | job files ls done
 files.snapshot | job cp done:result {n}
 files.remove | job files rm done
@@ -154,6 +156,9 @@ const OF_SESSIONS: [&str; 2] = ["job.exec", "job.port-forward"];
 /// Their commands need an S3 server. The suite `buckets` runs them as submitters.
 const OF_BUCKETS: [&str; 3] = ["files.export", "import.show", "import.start"];
 
+/// It also depends on the notebook's user. The suite `notebooks` runs its command.
+const OF_NOTEBOOKS: &str = "notebook.remove";
+
 /// Its command succeeds only at a restored site, where the suite `usage` runs it.
 const AFTER_RESTORE: &str = "recovered.remove";
 
@@ -217,6 +222,7 @@ fn every_method_of_the_manual_has_a_command() {
         listed.flat_map(|it| it.0.split(' ')).chain(WITHOUT_COMMAND).chain(OF_SESSIONS).collect();
     listed.extend(OF_BUCKETS);
     listed.push(AFTER_RESTORE);
+    listed.push(OF_NOTEBOOKS);
     listed.sort_unstable();
     let rows = MANUAL.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     assert_eq!(listed, rows.collect::<Vec<_>>());

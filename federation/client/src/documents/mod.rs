@@ -43,6 +43,7 @@ pub mod lending;
 pub mod link;
 pub mod network_check;
 pub mod node;
+pub mod notebook;
 pub mod overview;
 pub mod price;
 pub mod probe;

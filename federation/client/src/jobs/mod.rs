@@ -6,6 +6,7 @@ pub mod files;
 pub mod list;
 pub mod logs;
 pub mod lookup;
+pub mod notebook;
 pub mod rerun;
 pub mod restart;
 pub mod session;

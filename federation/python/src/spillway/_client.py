@@ -144,6 +144,21 @@ class Client:
         """Revokes the key with this name or id."""
         self._connection.json("POST", f"/endpoint-keys/{quote(key, safe='')}/remove")
 
+    def notebooks(self) -> list[Document]:
+        """Lists notebooks as `notebook ls` does. `saved_job` has the folder, as its checkpoint `notebook`."""
+        return list(self._connection.json("GET", "/notebooks")["items"])
+
+    def start_notebook(self, name: str = "notebook", **options: str | int) -> Document:
+        """Starts a notebook unless it is started, and returns its `job` and `url`. The options are the route's."""
+        return self._change_notebook(name, "start", options)
+
+    def stop_notebook(self, name: str = "notebook", *, account: str | None = None) -> None:
+        self._change_notebook(name, "stop", {"account": account})
+
+    def remove_notebook(self, name: str, *, account: str | None = None) -> None:
+        """Deletes the folder of a stopped notebook."""
+        self._change_notebook(name, "remove", {"account": account})
+
     def secrets(self) -> list[Document]:
         """Lists secrets as `secret ls` does, without their values."""
         return list(self._connection.json("GET", "/secrets")["items"])
@@ -164,6 +179,9 @@ class Client:
 
     def remove_secret(self, name: str, *, account: str | None = None) -> None:
         self._connection.json("POST", f"{secret_path(name)}/remove", params={"account": account})
+
+    def _change_notebook(self, name: str, verb: str, params: Mapping[str, str | int | None]) -> Document:
+        return self._connection.json("POST", f"/notebooks/{quote(name, safe='')}/{verb}", params=params)
 
     def _job(self, document: Document) -> Job:
         return Job(self._connection, document["id"], document)

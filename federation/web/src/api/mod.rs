@@ -6,6 +6,7 @@ pub(crate) mod events;
 pub(crate) mod files;
 mod job_text;
 pub(crate) mod jobs;
+pub(crate) mod notebooks;
 pub(crate) mod overview;
 pub(crate) mod rerun;
 pub(crate) mod secrets;

@@ -28,6 +28,7 @@ static ASSETS: &[Asset] = assets![
     "main.js",
     "map.js",
     "map_layout.js",
+    "notebooks.js",
     "plot.js",
     "secrets.js",
     "style.css",

@@ -13,6 +13,7 @@ mod job_logs;
 mod job_usage;
 mod jobs;
 mod node;
+mod notebooks;
 mod overview;
 mod own_accounts;
 mod request;
@@ -85,6 +86,11 @@ static PAGES: &[PageRoute] = &[
         path: "/submit",
         section: "/submit",
         handler: |it| Box::pin(async { submit::show(it) }),
+    },
+    PageRoute {
+        path: "/notebooks",
+        section: "/notebooks",
+        handler: |it| Box::pin(notebooks::show(it)),
     },
     PageRoute { path: "/secrets", section: "/secrets", handler: |it| Box::pin(secrets::show(it)) },
     PageRoute {

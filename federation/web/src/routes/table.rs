@@ -13,6 +13,9 @@ use federation_client::documents::job::{JobDocument, JobListDocument};
 use federation_client::documents::job_files::JobFileDocument;
 use federation_client::documents::lending::{GrantDocument, LoanDocument};
 use federation_client::documents::node::NodeDocument;
+use federation_client::documents::notebook::{
+    NotebookDocument, NotebookSettingsDocument, NotebookStartDocument,
+};
 use federation_client::documents::overview::{NodeJobDocument, OverviewDocument};
 use federation_client::documents::price::{CreditDocument, TenantPriceDocument};
 use federation_client::documents::pushed_set::PushedSetDocument;
@@ -28,7 +31,8 @@ use futures::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    endpoint_keys, events, files, jobs, overview, rerun, secrets, site, submit, tokens, usage,
+    endpoint_keys, events, files, jobs, notebooks, overview, rerun, secrets, site, submit, tokens,
+    usage,
 };
 use crate::error::ApiResult;
 use crate::replicas::readiness::JobReadiness;
@@ -103,6 +107,10 @@ const LABEL: Parameter =
     parameter("label", ParameterKind::Texts, "Only jobs with this label, as `NAME=VALUE`.");
 const NODE: Parameter =
     parameter("node", ParameterKind::Text, "Only the files from this node of a gang.");
+const NOTEBOOK_ACCOUNT: Parameter =
+    parameter("account", ParameterKind::Text, "The notebook's account; the caller's by default.");
+const NOTEBOOK_USER: Parameter =
+    parameter("user", ParameterKind::Text, "Its user; only an admin may name another one.");
 const SECRET_ACCOUNT: Parameter =
     parameter("account", ParameterKind::Text, "The secret's account; the caller's by default.");
 const JOB_ACCOUNT: Parameter =
@@ -457,6 +465,65 @@ pub(crate) static ROUTES: &[Route] = &[
         body: RouteBody::None,
         answer: RouteAnswer::List("ExposedEndpointList", schema::<ExposedEndpointDocument>),
         handler: |request| Box::pin(site::endpoints(request)),
+    },
+    Route {
+        id: "listNotebooks",
+        method: Method::GET,
+        path: "/notebooks",
+        summary: "List notebooks, as `notebook ls`",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("NotebookList", schema::<NotebookDocument>),
+        handler: |request| Box::pin(notebooks::list(request)),
+    },
+    Route {
+        id: "getNotebookSettings",
+        method: Method::GET,
+        path: "/notebook-settings",
+        summary: "Show the images and the idle limit of notebooks",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::Document("NotebookSettings", schema::<NotebookSettingsDocument>),
+        handler: |request| Box::pin(notebooks::settings(request)),
+    },
+    Route {
+        id: "startNotebook",
+        method: Method::POST,
+        path: "/notebooks/{notebook}/start",
+        summary: "Start a notebook unless it is started, as `notebook --detach`",
+        query: &[
+            NOTEBOOK_ACCOUNT,
+            parameter("gpus", ParameterKind::Number, "GPUs; 1 by default."),
+            parameter("model", ParameterKind::Texts, "An acceptable GPU class."),
+            parameter("cpus", ParameterKind::Number, "CPU cores."),
+            parameter("memory", ParameterKind::Text, "Memory, such as `64Gi`."),
+            parameter("time", ParameterKind::Text, "The time limit, such as `8h`."),
+            parameter("image", ParameterKind::Text, "An image; the site's first by default."),
+            parameter("idle_limit", ParameterKind::Text, "A shorter idle limit than the site's."),
+        ],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::Document("NotebookStarted", schema::<NotebookStartDocument>),
+        handler: |request| Box::pin(notebooks::start(request)),
+    },
+    Route {
+        id: "stopNotebook",
+        method: Method::POST,
+        path: "/notebooks/{notebook}/stop",
+        summary: "Stop a notebook, without waiting for its last save",
+        query: &[NOTEBOOK_ACCOUNT, NOTEBOOK_USER],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::Document("Notebook", schema::<NotebookDocument>),
+        handler: |request| Box::pin(notebooks::stop(request)),
+    },
+    Route {
+        id: "removeNotebook",
+        method: Method::POST,
+        path: "/notebooks/{notebook}/remove",
+        summary: "Delete a stopped notebook's folder, as `notebook rm`",
+        query: &[NOTEBOOK_ACCOUNT, NOTEBOOK_USER],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::Document("Notebook", schema::<NotebookDocument>),
+        handler: |request| Box::pin(notebooks::remove(request)),
     },
     Route {
         id: "listSecrets",

@@ -4,6 +4,7 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use specs::id::{JobId, NodeId};
 use specs::wire::client::{ApiTokenView, EndpointKeyView, GpuView, JobView};
+use specs::wire::notebook::NotebookView;
 use specs::wire::secret::SecretView;
 
 use super::text::counted;
@@ -87,6 +88,30 @@ impl Action {
             effect: "A new job with the same spec starts from the last checkpoint.".into(),
             command: format!("federation job rerun --resume {job}"),
             route: format!("/api/v1/jobs/{job}/rerun?resume=true"),
+            reason: None,
+        }
+    }
+
+    pub(crate) fn stop_notebook(NotebookView { name, account, .. }: &NotebookView) -> Self {
+        Self {
+            id: format!("stop-{name}/{account}"),
+            label: "Stop",
+            question: format!("Stop {name}?"),
+            effect: "Its folder is saved, and its GPUs are freed. Running cells end.".into(),
+            command: format!("federation notebook stop {name} --account {account}"),
+            route: format!("/api/v1/notebooks/{name}/stop?account={account}"),
+            reason: None,
+        }
+    }
+
+    pub(crate) fn remove_notebook(NotebookView { name, account, .. }: &NotebookView) -> Self {
+        Self {
+            id: format!("remove-{name}/{account}"),
+            label: "Delete",
+            question: format!("Delete the folder of {name}?"),
+            effect: "All its files are deleted. This cannot be undone.".into(),
+            command: format!("federation notebook rm {name} --account {account}"),
+            route: format!("/api/v1/notebooks/{name}/remove?account={account}"),
             reason: None,
         }
     }

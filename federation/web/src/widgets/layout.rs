@@ -111,6 +111,7 @@ impl<'a> Layout<'a> {
             ("/accounts", "Accounts"),
         ];
         if self.user.is_some_and(|user| may_call(user, Method::JobSubmit)) {
+            links.push(("/notebooks", "Notebooks"));
             links.push(("/secrets", "Secrets"));
             links.push(("/submit", "Submit"));
         }

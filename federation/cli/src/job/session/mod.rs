@@ -8,4 +8,4 @@ pub(super) mod ssh_config;
 pub(super) mod ssh_proxy;
 mod ssh_reverse;
 mod standard_streams;
-mod target;
+pub(super) mod target;

@@ -56,7 +56,7 @@ pub(super) async fn require_running(client: &mut Client, mut job: JobView) -> Ou
 }
 
 /// Returns the job when it runs or has ended. Prints each new reason for the wait.
-pub(super) async fn wait_for_start(client: &mut Client, mut job: JobView) -> Outcome<JobView> {
+pub(crate) async fn wait_for_start(client: &mut Client, mut job: JobView) -> Outcome<JobView> {
     let mut shown = String::new();
     let mut span = QUIET_SPAN;
     while job.state != JobState::Running && !job.state.is_terminal() {
@@ -92,7 +92,7 @@ pub(super) fn not_running(job: &JobView) -> Failure {
         .with_hint(format!("see `federation job {command} {}`", job.id))
 }
 
-pub(super) fn describe(job: &JobView) -> String {
+pub(crate) fn describe(job: &JobView) -> String {
     let colon = if job.reason.is_empty() { "" } else { ": " };
     format!("{} is {}{colon}{}", name(job), state_text(job), job.reason)
 }
@@ -127,7 +127,7 @@ pub(super) fn not_the_command(app: &App, failure: Failure) -> Failure {
 
 /// Ends the work at SIGHUP, SIGINT or SIGTERM, so that the caller restores the terminal and closes
 /// its connections. The exit code is that of a shell.
-pub(super) async fn until_signal<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+pub(crate) async fn until_signal<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::signal)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::signal)?;
     // Under `nohup`, SIGHUP has to stay ignored.

@@ -1,0 +1,91 @@
+"""Jupyter's settings in a notebook's job, with the idle limit.
+
+Jupyter's own limit counts the polling of an open tab as activity, and does not know about GPUs.
+"""
+
+import os
+import signal
+import subprocess
+import threading
+import time
+from pathlib import Path
+from typing import Any
+
+from jupyter_server.serverapp import ServerApp
+
+IDLE_SECONDS = int(os.environ["NOTEBOOK_IDLE_SECONDS"])
+POLL_SECONDS = min(10, IDLE_SECONDS / 4)
+BUSY_GPU_PERCENT = 5
+ANNOUNCEMENT = Path(os.environ["SPILLWAY_CHECKPOINT_FILE"])
+
+
+def announce_save(**_: object) -> None:
+    ANNOUNCEMENT.touch()
+
+
+def has_busy_gpu() -> bool:
+    gpus = os.environ.get("CUDA_VISIBLE_DEVICES")
+    if not gpus:
+        return False
+    query = ["nvidia-smi", f"--id={gpus}", "--query-gpu=utilization.gpu", "--format=csv,noheader,nounits"]
+    try:
+        lines = subprocess.check_output(query, timeout=30).split()
+    except (OSError, subprocess.SubprocessError):
+        return False
+    return any(line.isdigit() and int(line) >= BUSY_GPU_PERCENT for line in lines)
+
+
+def runs_command(server: Any) -> bool:
+    manager = server.web_app.settings.get("terminal_manager")
+    shells = [terminal.ptyproc for terminal in manager.terminals.values()] if manager else []
+    return any(os.tcgetpgrp(shell.fd) not in (0, shell.pid) for shell in shells)
+
+
+def runs_cell(server: Any) -> bool:
+    return any(kernel["execution_state"] == "busy" for kernel in server.kernel_manager.list_kernels())
+
+
+def last_activity(server: Any) -> float:
+    if runs_cell(server) or runs_command(server) or has_busy_gpu():
+        return time.time()
+    moments = [server.kernel_manager.last_kernel_activity, server.web_app.settings.get("terminal_last_activity")]
+    saved = ANNOUNCEMENT.stat().st_mtime if ANNOUNCEMENT.exists() else 0.0
+    return max([saved] + [float(moment.timestamp()) for moment in moments if moment])
+
+
+def stop_when_idle(server: Any) -> None:
+    active = time.time()
+    while time.time() - active < IDLE_SECONDS:
+        time.sleep(POLL_SECONDS)
+        try:
+            active = max(active, last_activity(server))
+        except Exception as error:
+            # The server is starting, or a kernel or a terminal has just ended.
+            server.log.info("spillway: cannot tell whether the notebook is idle: %r", error)
+            active = time.time()
+    server.log.warning("spillway: the notebook stops, because it was idle for %d s", IDLE_SECONDS)
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+def configure(config: Any) -> None:
+    config.ServerApp.ip = "127.0.0.1"
+    config.ServerApp.port = int(os.environ["NOTEBOOK_PORT"])
+    config.ServerApp.port_retries = 0
+    config.ServerApp.root_dir = os.environ["HOME"]
+    config.ServerApp.allow_root = True
+    config.ServerApp.open_browser = False
+    # The gateway has checked `Host`, and sends the token. An image must not turn that token off.
+    config.ServerApp.allow_remote_access = True
+    config.ServerApp.trust_xheaders = True
+    config.IdentityProvider.token = os.environ["SPILLWAY_ENDPOINT_SECRET"]
+    config.LabApp.news_url = None
+    config.LabApp.check_for_updates_class = "jupyterlab.NeverCheckForUpdate"
+    # The trash would be saved with the folder.
+    config.FileContentsManager.delete_to_trash = False
+    config.FileContentsManager.always_delete_dir = True
+    config.FileContentsManager.post_save_hook = announce_save
+
+
+configure(globals()["c"])
+if IDLE_SECONDS and ServerApp.initialized():
+    threading.Thread(target=stop_when_idle, args=[ServerApp.instance()], daemon=True).start()
