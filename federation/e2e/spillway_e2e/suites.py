@@ -134,6 +134,7 @@ SUITES = {
         Kind.SCRIPT, "benchmarks.container_start", [*CONTAINERS, *programs("skopeo docker-registry busybox")]
     ),
     "bench-data-sets": Suite(Kind.SCRIPT, "benchmarks.data_sets", [*SLOW_LINK, Program("curl")]),
+    "bench-endpoints": Suite(Kind.SCRIPT, "benchmarks.endpoints"),
     "bench-executor": Suite(Kind.CLIENT_SCRIPT, "benches/executor.py", [Venv()]),
     "bench-file-transfer": Suite(Kind.SCRIPT, "benchmarks.file_transfer", SLOW_LINK),
     "bench-job-state": Suite(Kind.SCRIPT, "benchmarks.job_state"),

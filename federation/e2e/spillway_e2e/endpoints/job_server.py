@@ -74,7 +74,8 @@ class Handler(BaseHTTPRequestHandler):
     def describe(self) -> None:
         headers = {name.lower(): value for name, value in self.headers.items()}
         has_secret = headers.get("authorization") == f"Bearer {os.environ.get('SPILLWAY_ENDPOINT_SECRET')}"
-        self.answer({"path": self.path, "headers": headers, "bytes": len(self.body), "has_secret": has_secret})
+        request = {"path": self.path, "headers": headers, "bytes": len(self.body), "has_secret": has_secret}
+        self.answer({**request, "port": self.connection.getsockname()[1]})
 
     def wait_for_release(self) -> None:
         while self.query not in released and not os.path.isfile(self.query):
