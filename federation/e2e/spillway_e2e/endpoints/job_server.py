@@ -19,7 +19,7 @@ import select
 import signal
 from collections import Counter
 from contextlib import suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from urllib.parse import parse_qsl
 
 counts: Counter[str] = Counter()
@@ -160,4 +160,5 @@ class Server(ThreadingHTTPServer):
 
 
 if __name__ == "__main__":
-    Server(("127.0.0.1", int(os.environ["MASTER_PORT"])), Handler).serve_forever()
+    server = HTTPServer if os.environ.get("THREADS") == "1" else Server
+    server(("127.0.0.1", int(os.environ["MASTER_PORT"])), Handler).serve_forever()

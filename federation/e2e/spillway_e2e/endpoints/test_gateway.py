@@ -65,6 +65,11 @@ class Gateway(EndpointTest):
         self.assertLess(address.count("connections"), 50)
         self.assertEqual({address.fetch("/events", b"question").body for _ in range(30)}, {b"data: 1\n\n"})
 
+    def test_idle_connections_do_not_block_a_server_with_one_thread(self) -> None:
+        address = self.address(self.start_replica("--env=THREADS=1"))
+        with ThreadPoolExecutor(3) as pool:
+            self.assertEqual({answer.status for answer in pool.map(address.fetch, ["/"] * 9)}, {200})
+
     def test_bodies_and_web_sockets_stream_in_both_directions(self) -> None:
         address = self.address(self.start_replica("--site=giga"))
         with closing(address.connect()) as connection:

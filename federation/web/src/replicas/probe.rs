@@ -17,7 +17,12 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_SPAN: Millis = Millis(500);
 
 /// Without a path, the probe only connects.
-pub(super) async fn probe(env: &Env, link: &Arc<ReplicaLink>, path: &str) -> ProbeResult {
+pub(super) async fn probe(
+    env: &Env,
+    link: &Arc<ReplicaLink>,
+    path: &str,
+    has_requests: impl Fn() -> bool,
+) -> ProbeResult {
     if path.is_empty() {
         return link.connect().await.map_or_else(unconnected, |_| ProbeResult::Passed);
     }
@@ -29,7 +34,9 @@ pub(super) async fn probe(env: &Env, link: &Arc<ReplicaLink>, path: &str) -> Pro
     };
     let status = response.status();
     let body = to_bytes(Body::new(response.into_body()), BODY_BYTES_MAX);
-    if let Ok(Ok(_)) = env.timeout(BODY_SPAN, body).await {
+    let is_read = matches!(env.timeout(BODY_SPAN, body).await, Ok(Ok(_)));
+    // A server with one thread accepts a request's connection only after this one has closed.
+    if is_read && !has_requests() {
         connection.release();
     }
     if status.is_success() || status.is_redirection() {

@@ -144,7 +144,7 @@ impl Replica {
         }
         self.state.lock().is_stopping = true;
         self.disconnect("it is stopping".into(), None);
-        while self.state.lock().requests > 0 {
+        while self.has_requests() {
             self.request_ended.notified().await;
         }
         drop(watch);
@@ -192,11 +192,16 @@ impl Replica {
             let is_needed = !path.is_empty() || self.state.lock().health.obstacle().is_some();
             if is_needed {
                 let begun = self.site.env.clock.now();
-                let result = Box::pin(probe(&self.site.env, link, path)).await;
+                let probing = probe(&self.site.env, link, path, || self.has_requests());
+                let result = Box::pin(probing).await;
                 self.record(result, Some(begun));
             }
             self.pause(PROBE_PAUSE, PROBE_INTERVAL).await;
         }
+    }
+
+    fn has_requests(&self) -> bool {
+        self.state.lock().requests > 0
     }
 
     async fn pause(&self, shortest: Millis, longest: Millis) {
