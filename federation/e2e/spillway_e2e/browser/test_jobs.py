@@ -133,7 +133,7 @@ def test_hovering_over_the_map_names_a_gpu_and_highlights_its_job(admin: Visitor
 
 
 def open_editor(visitor: Visitor) -> Page:
-    page = visitor.visit("/submit")
+    page = visitor.visit("/submit?editor=true")
     page.wait_for_load_state("networkidle")
     return page
 
@@ -174,7 +174,7 @@ def test_a_job_with_an_archive_runs_in_a_copy_of_it(admin: Visitor, tmp_path: Pa
     page = open_editor(admin)
     spec = {"resources": {"gpus": {"count": 1}}, "run": {"command": ["sh", "train.sh"]}}
     page.get_by_label("Job file").fill(job_file("archived", spec))
-    page.get_by_label("Archive with code and data").set_input_files(tmp_path / "code.tar.gz")
+    page.get_by_label("Files, or a zip or tar archive").set_input_files(tmp_path / "code.tar.gz")
     page.get_by_role("button", name="Submit").click()
     expect(page.locator("h1")).to_contain_text("archived finished at lab")
     expect(log_lines(page)).to_have_text(["from the archive"])

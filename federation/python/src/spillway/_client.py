@@ -53,6 +53,10 @@ class Client:
         *args: StrPath,
         upload: StrPath | None = None,
         request_id: str | None = None,
+        name: str | None = None,
+        gpus: int | None = None,
+        time: str | None = None,
+        image: str | None = None,
         env: Mapping[str, str] | None = None,
         workdir: StrPath | None = None,
         outputs: str | Iterable[str] = (),
@@ -65,14 +69,18 @@ class Client:
         """Submits a job file or a Kubernetes file, also as a dict, or a script with its arguments.
 
         The job starts in a copy of the folder `upload`, to which the paths in `spec.inputs` refer. Submissions with
-        the same `request_id` and content create one job. `env`, `workdir`, `outputs`, `account`, `notify`, `expose`
-        and `ready` are the flags of `job run`. Returns a `JobArray` for an array.
+        the same `request_id` and content create one job. The arguments from `name` to `ready` are the flags of
+        `job run`. Returns a `JobArray` for an array.
 
         A script with `#SBATCH` lines is submitted from the current directory. It inherits the variables in `inherit`,
         which defaults to `os.environ`.
         """
         options = {
             "args": [os.fspath(argument) for argument in args],
+            "name": name,
+            "gpus": gpus,
+            "time": time,
+            "image": image,
             "env": dict(env or {}),
             "workdir": None if workdir is None else str(Path(workdir).absolute()),
             "outputs": [outputs] if isinstance(outputs, str) else list(outputs),

@@ -28,7 +28,7 @@ def submit(
     environment: Mapping[str, str] | None = None,
 ) -> list[str]:
     """Returns the ids in the order of the array."""
-    options = {key: value for key, value in (options or {}).items() if value}
+    options = {key: value for key, value in (options or {}).items() if value or value == 0}
     if isinstance(job, Mapping):
         name = "job.json"
         text = json.dumps({"apiVersion": "spillway/v1", "kind": "Job", **job}, ensure_ascii=False).encode()

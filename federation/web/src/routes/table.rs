@@ -31,8 +31,8 @@ use futures::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    endpoint_keys, events, files, jobs, notebooks, overview, rerun, secrets, site, submit, tokens,
-    usage,
+    earlier_job, endpoint_keys, events, files, jobs, notebooks, overview, rerun, secrets, site,
+    submit, tokens, usage,
 };
 use crate::error::ApiResult;
 use crate::replicas::readiness::JobReadiness;
