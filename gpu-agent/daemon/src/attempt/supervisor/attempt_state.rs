@@ -203,7 +203,6 @@ impl AttemptState {
     /// Applies the agent's latest orders.
     pub(super) fn handle_orders(&mut self, now: Instant, orders: SupervisorOrders) {
         self.deadline = orders.deadline;
-        self.drain.handle_lease(now, orders.deadline);
         self.warn_at = orders.warn_at;
         self.time_limit = orders.time_limit.unwrap_or(self.time_limit);
         if let Some(End { outcome, grace }) = orders.end {
@@ -212,6 +211,7 @@ impl AttemptState {
             }
             self.end(now, outcome, grace);
         }
+        self.drain.handle_lease(now, orders.deadline);
     }
 
     /// The agent is gone.
