@@ -56,6 +56,9 @@ BROWSER: list[Need] = [Venv(), Program(CHROMIUM)]
 SUITES = {
     "sessions": Suite(Kind.UNITTEST, "sessions", programs("setsid")),
     "endpoints": Suite(Kind.UNITTEST, "endpoints", programs("openssl")),
+    "model-servers": Suite(Kind.UNITTEST, "model_servers", [Variable("MODEL_SERVERS", "model.gguf"), Program("curl")]),
+    "slurm-endpoints": isolated(Kind.UNITTEST, "slurm.test_endpoints", *SLURM),
+    "kubernetes-endpoints": isolated(Kind.UNITTEST, "kubernetes.test_endpoints", *KUBERNETES),
     "data-prefetch": Suite(Kind.UNITTEST, "data.test_prefetch"),
     "health-checks": Suite(Kind.UNITTEST, "nodes.test_health_checks", programs("flock setsid")),
     "usage": Suite(Kind.UNITTEST, "usage"),
