@@ -42,7 +42,7 @@ pub(crate) struct ServerLimits {
     /// Each download holds a few blocks.
     pub(crate) downloads: Arc<SharePool>,
     pub(crate) sign_ins: Arc<SharePool>,
-    /// The bytes of job files and of lists of files.
+    /// The bytes of job files, of unread documents, and of the file names of uploads.
     pub(crate) memory: Arc<SharePool>,
     pub(crate) disk_bytes: Arc<SharePool>,
     pub(crate) inodes: Arc<SharePool>,
@@ -71,7 +71,7 @@ impl ServerLimits {
             uploads: pool("uploads in progress", UPLOADS_MAX),
             downloads: pool("downloads in progress", DOWNLOADS_MAX),
             sign_ins: pool("sign-ins in progress", SIGN_INS_MAX),
-            memory: pool("bytes of memory for job files and lists of files", MEMORY_BYTES_MAX),
+            memory: pool("bytes of memory for requests and answers", MEMORY_BYTES_MAX),
             disk_bytes: pool("bytes of disk space for uploads", u64::MAX),
             inodes: pool("files of uploads", u64::MAX),
             checks: Semaphore::new(CHECKS_MAX),

@@ -16,6 +16,7 @@ use specs::released;
 
 use crate::browser::accepts_html;
 use crate::error::{ApiError, ApiResult};
+use crate::limits::RequestGuard;
 use crate::request::{ApiRequest, Parameters, ServerState, discard};
 use crate::sign_in::{self, SignInState};
 use crate::{openapi, pages, response};
@@ -108,5 +109,12 @@ async fn answer(
     parameters.check_names(&Vec::from_iter(route.query.iter().map(|it| it.name)))?;
     parameters.add_path(parts).await?;
     request.parameters = parameters;
-    Ok(guard.hold_until_sent((route.handler)(request).await?))
+    let response = guard.hold_until_sent((route.handler)(request).await?);
+    if !parts.method.is_safe() {
+        return Ok(response);
+    }
+    // A listing stays in memory until its caller has read it.
+    let bytes = response.body().size_hint().lower();
+    let share = request.server.access.limits.memory.take(&request.session.tenant, bytes)?;
+    Ok(RequestGuard::from(share).hold_until_sent(response))
 }
