@@ -25,7 +25,7 @@ def ask(client: Any) -> dict[str, Any]:
             if token := chunk.choices[0].delta.content:
                 answer["text"] += token
                 answer["times"].append(time.monotonic())
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001 (a broken stream raises the errors of the HTTP library)
         answer["error"] = repr(error)
     return answer
 
