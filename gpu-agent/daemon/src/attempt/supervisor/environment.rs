@@ -280,6 +280,12 @@ impl Environment<'_> {
         }
     }
 
+    /// The first port of an exposed job belongs to its server.
+    fn rendezvous_port(&self) -> u32 {
+        let launch = &self.assignment.launch;
+        launch.master_port.saturating_add(launch.spec.expose.is_some().into())
+    }
+
     /// Defaults for `torchrun`.
     fn set_torchrun_defaults(&self, variables: &mut Variables, world: &World) {
         let launch = &self.assignment.launch;
@@ -290,7 +296,7 @@ impl Environment<'_> {
         variables.set("PET_NNODES", world.nodes);
         variables.set("PET_NODE_RANK", world.node_rank);
         variables.set("PET_MASTER_ADDR", &launch.master_address);
-        variables.set("PET_MASTER_PORT", launch.master_port);
+        variables.set("PET_MASTER_PORT", self.rendezvous_port());
         variables.set("PET_NPROC_PER_NODE", launch.gpus.len().max(1));
     }
 
@@ -300,7 +306,7 @@ impl Environment<'_> {
             Ok(address) => format!("[{address}]"),
             Err(_) => launch.master_address.clone(),
         };
-        variables.set("JAX_COORDINATOR_ADDRESS", format!("{host}:{}", launch.master_port));
+        variables.set("JAX_COORDINATOR_ADDRESS", format!("{host}:{}", self.rendezvous_port()));
         // A single task may be `mpirun`, whose ranks JAX assigns to GPUs only without this
         // variable.
         if launch.spec.tasks_per_node > 1 {
