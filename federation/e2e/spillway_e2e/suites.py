@@ -131,6 +131,9 @@ SUITES = {
     "buckets": isolated(Kind.UNITTEST, "data.test_buckets", SEAWEEDFS),
     "bucket-objects": isolated(Kind.UNITTEST, "data.test_bucket_objects", SEAWEEDFS, Program("openssl")),
     "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, Program("npm")]),
+    "notebooks": Suite(
+        Kind.BROWSER_TESTS, "notebooks", [*BROWSER, *programs("git npm"), Variable("NOTEBOOKS", "bin/jupyter-lab")]
+    ),
     "bench-batch-scripts": Suite(Kind.SCRIPT, "benchmarks.batch_scripts"),
     "bench-budgets": Suite(Kind.SCRIPT, "benchmarks.budgets", SLOW_LINK),
     "bench-container-start": Suite(

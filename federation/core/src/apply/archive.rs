@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use specs::id::{JobId, RequestId};
 
 use crate::command::{ArchiveJobs, Reply};
+use crate::rules::files::notebooks::has_notebook_save;
 use crate::state::index::{EndKey, ExposedKey};
 use crate::state::{Job, State};
 
@@ -70,6 +71,7 @@ fn archivable(state: &State, command: &ArchiveJobs) -> Vec<JobId> {
 pub(crate) fn may_leave(state: &State, job: &Job) -> bool {
     let mut leases = job.attempts.iter().map(|attempt| &attempt.lease);
     job.has_ended()
+        && !has_notebook_save(state, job.id)
         && job.kept.is_none()
         && !state.file_waits.contains(&job.id)
         && !leases.any(|lease| state.leases.contains(lease) || state.lapsed.contains(lease))

@@ -10,6 +10,7 @@ use super::clock::LeaderClock;
 use super::files::pending::FilesInTransit;
 use crate::apply::archive::{is_over, may_leave};
 use crate::command::ArchiveJobs;
+use crate::rules::files::notebooks::has_notebook_save;
 use crate::state::State;
 
 /// The number of newest ended jobs that stay in the state. They need some tens of megabytes on each
@@ -75,7 +76,8 @@ impl Archivist {
         let mut jobs = Vec::new();
         // One command for each job that ends would double the log.
         if excess > retention.jobs / 64 {
-            let oldest = state.ended.keys().take(excess.min(ARCHIVED_MAX));
+            let oldest = state.ended.keys().take(excess);
+            let oldest = oldest.filter(|key| !has_notebook_save(state, key.job)).take(ARCHIVED_MAX);
             let expired = oldest
                 .take_while(|key| key.at.0.saturating_add(retention.age_min.0) <= clock.at.0)
                 .filter_map(|key| state.jobs.get(&key.job));

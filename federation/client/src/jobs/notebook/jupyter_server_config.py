@@ -8,6 +8,7 @@ import signal
 import subprocess
 import threading
 import time
+import warnings
 from pathlib import Path
 from typing import Any
 
@@ -59,7 +60,7 @@ def stop_when_idle(server: Any) -> None:
         time.sleep(POLL_SECONDS)
         try:
             active = max(active, last_activity(server))
-        except Exception as error:
+        except (AttributeError, OSError, RuntimeError, ValueError) as error:
             # The server is starting, or a kernel or a terminal has just ended.
             server.log.info("spillway: cannot tell whether the notebook is idle: %r", error)
             active = time.time()
@@ -84,6 +85,7 @@ def configure(config: Any) -> None:
     config.FileContentsManager.delete_to_trash = False
     config.FileContentsManager.always_delete_dir = True
     config.FileContentsManager.post_save_hook = announce_save
+    warnings.filterwarnings("ignore", "Overriding existing post_save_hook")
 
 
 configure(globals()["c"])

@@ -9,7 +9,7 @@ unset NOTEBOOK_CONFIG NOTEBOOK_LAUNCHER
 
 if [ -f notebook/.spillway-links ]; then
     while IFS= read -r link && IFS= read -r target; do
-        [ -L "$link" ] || [ -e "$link" ] || ln -s -- "$target" "$link" || exit
+        [ -L "$link" ] || [ -e "$link" ] || ln -s -- "$target" "$link"
     done <notebook/.spillway-links
     rm notebook/.spillway-links
 fi

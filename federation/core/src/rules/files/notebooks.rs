@@ -60,6 +60,11 @@ pub(crate) fn start_of(state: &State, job: JobId) -> Option<&NotebookStart> {
     state.job_files.get(&job)?.notebook.as_deref()
 }
 
+/// Such a job is not archived. The archive may forget it, and its spec has the folder's residency.
+pub(crate) fn has_notebook_save(state: &State, job: JobId) -> bool {
+    state.job_files.get(&job).is_some_and(|it| it.notebook.is_some() && !it.checkpoints.is_empty())
+}
+
 fn all_jobs(state: &State) -> impl Iterator<Item = NotebookJob<'_>> {
     state.job_files.iter().filter_map(|(id, record)| {
         Some(NotebookJob { id: *id, record, start: record.notebook.as_deref()? })

@@ -103,7 +103,7 @@ fn the_folder_outlives_the_archive_evictions_and_starts_without_a_save() {
     site.run(3, notebook());
     stop(&mut site, 3);
     for job in 1..=3 {
-        assert_eq!(archive(&mut site, job), Reply::Done);
+        assert_eq!(archive(&mut site, job) == Reply::Done, job != 1);
     }
     evict(&mut site, &folder, Timestamp(u64::MAX));
     site.run(4, notebook());
