@@ -130,7 +130,7 @@ SUITES = {
     "workflows": isolated(Kind.UNITTEST, "workflows", Variable("WORKFLOWS", "bin/snakemake")),
     "buckets": isolated(Kind.UNITTEST, "data.test_buckets", SEAWEEDFS),
     "bucket-objects": isolated(Kind.UNITTEST, "data.test_bucket_objects", SEAWEEDFS, Program("openssl")),
-    "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, Program("npm")]),
+    "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, *programs("npm openssl")]),
     "notebooks": Suite(
         Kind.BROWSER_TESTS, "notebooks", [*BROWSER, *programs("git npm"), Variable("NOTEBOOKS", "bin/jupyter-lab")]
     ),

@@ -9,6 +9,7 @@ use specs::wire::client::{EndpointVisitor, UserRole};
 
 use super::access::{Principal, authenticate, invalid_key, principal_by_name};
 use super::group_rights::{check_member, check_sponsor};
+use super::sessions::is_web_gateway;
 use crate::state::State;
 use crate::state::access::EndpointKey;
 
@@ -21,7 +22,7 @@ pub fn endpoint_visitor(
     at: Timestamp,
 ) -> Option<EndpointVisitor> {
     let key = state.endpoint_keys.get(&id)?;
-    if caller.role != UserRole::Gateway && caller.user != key.user {
+    if !is_web_gateway(state, caller) && caller.user != key.user {
         return None;
     }
     check_key(state, id, key, at).ok()
@@ -36,6 +37,10 @@ pub(crate) fn check_key(
 ) -> Result<EndpointVisitor, Fault> {
     if key.expires_at.is_some_and(|end| end <= at) {
         return Err(Fault::new(FaultCode::TokenExpired, "the key has expired"));
+    }
+    // The key's revocation may still be in the list of an agent or a peer.
+    if state.recovering.is_some() && !key.is_pass {
+        return Err(Fault::new(FaultCode::Forbidden, "the site recovers from a restore"));
     }
     let principal = if key.is_pass {
         Some(authenticate(state, key.creator, at)?)

@@ -16,7 +16,7 @@ use prometheus::Registry;
 use specs::fault::FaultCode;
 use specs::id::{EndpointLabel, JobId, UserId};
 
-use super::access::{Doorkeeper, Visitor, error_response};
+use super::access::{EndpointAccess, Visitor, error_response};
 use super::delivery::Delivery;
 use super::headers;
 use super::metrics::{CountedRequest, GatewayMetrics, RequestOutcome};
@@ -31,11 +31,11 @@ const TRIES_MAX: usize = 8;
 pub(crate) struct Gateway {
     env: Env,
     server: Arc<ServerState>,
-    doorkeeper: Doorkeeper,
+    visitors: EndpointAccess,
     metrics: GatewayMetrics,
 }
 
-specs::collections!(Gateway: doorkeeper);
+specs::collections!(Gateway: visitors);
 
 /// A request that a job has begun to answer.
 struct Exchange {
@@ -57,7 +57,7 @@ impl Gateway {
         Self {
             env: server.access.env(),
             server: server.clone(),
-            doorkeeper: Doorkeeper::new(server.clone()),
+            visitors: EndpointAccess::new(server.clone()),
             metrics: GatewayMetrics::new().expect("the names of the metrics are valid"),
         }
     }
@@ -122,7 +122,7 @@ impl Gateway {
     ) -> Result<(EndpointLabel, Visitor), Box<Response>> {
         let label = check_request(label, parts)
             .map_err(|error| Box::new(error_response(&parts.headers, &error)))?;
-        let visitor = self.doorkeeper.admit(&label, parts).await?;
+        let visitor = self.visitors.admit(&label, parts).await?;
         Ok((label, visitor))
     }
 

@@ -33,7 +33,7 @@ pub(super) fn endpoint_key(request: &HeaderMap) -> Option<&str> {
 }
 
 pub(super) fn clean_request(request: &mut HeaderMap, origin: &str) {
-    for name in KEY_HEADERS.into_iter().chain(["authorization", "proxy-authorization"]) {
+    for name in KEY_HEADERS.into_iter().chain(["authorization"]) {
         request.remove(name);
     }
     let kept: Vec<&[u8]> = cookies(request).filter(|pair| !is_reserved(pair)).collect();

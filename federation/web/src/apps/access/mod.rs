@@ -35,12 +35,12 @@ const FAILURE_PATH: &str = "/.spillway-failure";
 const NONCE_SPAN: Millis = Millis(600_000);
 const KEY_HINT: &str = "send `Authorization: Bearer KEY` with a key from the Endpoints page or from `federation endpoint key add`";
 
-pub(crate) struct Doorkeeper {
+pub(crate) struct EndpointAccess {
     server: Arc<ServerState>,
     cache: Arc<VisitorCache>,
 }
 
-specs::collections!(Doorkeeper: cache);
+specs::collections!(EndpointAccess: cache);
 
 /// The sender of an admitted request.
 #[derive(Clone)]
@@ -75,7 +75,7 @@ impl Visitor {
     }
 }
 
-impl Doorkeeper {
+impl EndpointAccess {
     pub(crate) fn new(server: Arc<ServerState>) -> Self {
         Self { cache: VisitorCache::start(server.clone()), server }
     }
