@@ -190,7 +190,7 @@ class LostStore(EndpointTest):
         first = next(daemon for daemon in self.home.daemons if daemon.name == "store")
         flags = [f"--dir={self.home.directory}/second", "--name=second", "--max=1Gi", f"--listen={free_address()}"]
         Daemon(self.home, "second", ["federation", f"--config={self.home.config}", "store", "serve", *flags])
-        self.home.wait_until("both are up", lambda: [it["state"] for it in self.home.items("store", "ls")] == ["up"] * 2)
+        self.home.wait_until("2 are up", lambda: [it["state"] for it in self.home.items("store", "ls")] == ["up"] * 2)
         first.stop()
         self.assertRaises((IncompleteRead, ConnectionError), held.read)
         self.home.wait_until("the job answers", lambda: address.fetch().headers["Job"] == job)

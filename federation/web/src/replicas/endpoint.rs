@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use federation_client::ClientResult;
+use federation_client::{ClientError, ClientResult};
 use parking_lot::Mutex;
+use specs::fault::FaultCode;
 use specs::id::{EndpointLabel, Epoch, JobId, UserId};
 use specs::unit::{Instant, Millis};
 use specs::wire::endpoint::EndpointReplicas;
@@ -43,7 +44,8 @@ struct EndpointState {
     listed_at: Instant,
     /// The beginning of the last lookup, or its end if it has failed.
     looked_up_at: Option<Instant>,
-    lookup_error: Option<String>,
+    /// Its message would show the addresses of controllers to the holder of a key.
+    lookup_error: Option<FaultCode>,
     /// The listed replicas that a request was allowed to reach.
     replicas: BTreeMap<(JobId, Epoch), Arc<Replica>>,
     used_at: Instant,
@@ -167,7 +169,7 @@ impl EndpointState {
         now: Instant,
     ) {
         self.looked_up_at = Some(if answer.is_ok() { begun } else { now });
-        self.lookup_error = answer.as_ref().err().map(|error| error.message().to_owned());
+        self.lookup_error = answer.as_ref().err().map(ClientError::code);
         let is_recent = now.since(self.listed_at) < LISTING_AGE_MAX;
         match answer {
             Ok(listing) => {
@@ -190,8 +192,11 @@ impl EndpointState {
 
     /// The reason if all admitted replicas are stopping, or there is none.
     fn absence(&self, filter: &dyn ReplicaFilter) -> String {
-        if let Some(error) = &self.lookup_error {
-            return format!("cannot look up the jobs of this address: {error}");
+        if let Some(code) = self.lookup_error {
+            return format!(
+                "the lookup of this address at the site fails with `{}`",
+                code.as_str()
+            );
         }
         let EndpointReplicas { replicas, absences, .. } = &self.listing;
         let stopping = replicas.iter().find(|it| filter.admits(it.job, it.submitter.as_ref()));
@@ -212,8 +217,6 @@ fn reserve_least_loaded(replicas: &[Arc<Replica>], turn: u64) -> Option<ReplicaS
 
 #[cfg(test)]
 mod tests {
-    use federation_client::ClientError;
-    use specs::fault::FaultCode;
     use specs::wire::endpoint::EndpointReplica;
 
     use super::*;
