@@ -89,5 +89,7 @@ def configure(config: Any) -> None:
 
 
 configure(globals()["c"])
+if os.environ.get("PYTHONNOUSERSITE") == "server":
+    del os.environ["PYTHONNOUSERSITE"]
 if IDLE_SECONDS and ServerApp.initialized():
     threading.Thread(target=stop_when_idle, args=[ServerApp.instance()], daemon=True).start()

@@ -19,6 +19,8 @@ fi
 for package in "$HOME"/.local/lib/python*/site-packages/jupyter_server; do
     [ ! -d "$package" ] || export PYTHONUSERBASE="${PYTHONUSERBASE:-$HOME/.local}"
 done
+# A package in the folder must not break every later start. Kernels and terminals do get them.
+[ -n "$PYTHONUSERBASE$PYTHONNOUSERSITE" ] || export PYTHONNOUSERSITE=server
 export XDG_CACHE_HOME="${XDG_CACHE_HOME:-$HOME/.cache}"
 export JUPYTER_RUNTIME_DIR="$work/.jupyter-server"
 export JUPYTER_CONFIG_PATH="$work/.jupyter-server${JUPYTER_CONFIG_PATH:+:$JUPYTER_CONFIG_PATH}"
@@ -36,5 +38,7 @@ fi
 case $1 in /*) export PATH="${1%/*}:$PATH" ;; esac
 # The kernels' libraries would take these for the variables of a launcher, and for a free port.
 export NOTEBOOK_PORT="$MASTER_PORT"
-unset MASTER_ADDR MASTER_PORT RANK LOCAL_RANK WORLD_SIZE LOCAL_WORLD_SIZE
+unset MASTER_ADDR MASTER_PORT RANK LOCAL_RANK WORLD_SIZE LOCAL_WORLD_SIZE NODE_RANK GROUP_RANK
+[ "$LLAMA_API_KEY" != "$SPILLWAY_ENDPOINT_SECRET" ] || unset LLAMA_API_KEY
+[ "$VLLM_API_KEY" != "$SPILLWAY_ENDPOINT_SECRET" ] || unset VLLM_API_KEY
 exec "$@"

@@ -181,8 +181,9 @@ impl Collector {
         let copied = self.copy_with(move |work, to| notebook_folder::save(work, to, &saved)).await;
         let attempts = self.context.attempts.clone();
         let lease = self.outbox.lease();
-        let exit = run_blocking(move || Ok(attempts.exit(lease))).await?;
-        // The copy may have run during the deletion.
+        let found = run_blocking(move || Ok(attempts.record(lease).map(|_| attempts.exit(lease))));
+        // The work folder is deleted after a failed start or an excess, maybe during the copy.
+        let Some(exit) = found.await? else { return Ok(None) };
         if exit.is_some_and(|exit| exit.outcome.cause() == Some(Cause::DiskLimit)) {
             return Err(Fault::new(FaultCode::DiskFull, DISK_LIMIT_NOTE));
         }
