@@ -1,13 +1,17 @@
 """Engines and batch scripts on real Slurm."""
 
+import json
 import re
 import shutil
 import signal
 import subprocess
 import time
+from contextlib import closing
 from dataclasses import dataclass
+from http.client import HTTPConnection
 from pathlib import Path
 
+from spillway_e2e.browser.sites import WebServer
 from spillway_e2e.long_log import DELIVERY_SECONDS, PRINTS_LONG_LOG, has_long_log
 from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, as_user, cluster, ordinary_site, wait_for_file
 
@@ -22,6 +26,14 @@ while :; do sleep 0.1; done 2>/dev/null
 """
 EMULATED_GPU = "[[gpu]]\nmemory_kib = 512\nsms = 4\n"
 DROPS_WRITES = '[[gpu.fault]]\nkind = "write-drop"\nsm = 1\nevery = 50\nseed = 1\n'
+
+
+def first_sample(server: WebServer, job: str) -> dict[str, float]:
+    token = server.link().partition("token=")[2]
+    with closing(HTTPConnection(server.url.removeprefix("http://"))) as connection:
+        connection.request("GET", f"/api/v1/jobs/{job}/history", headers={"Authorization": f"Bearer {token}"})
+        series = json.load(connection.getresponse())["series"]
+    return {it["name"]: it["values"][0] for it in series if it["values"]}
 
 
 @dataclass
@@ -236,6 +248,20 @@ class Engines(EngineTest):
         ended = ada.wait(job)
         self.assertEqual([ended["exit_code"], ended["epoch"], ada.logs(job)], [0, 1, "n4\n"])
         self.assertRegex(site.run("node", "show", "gpu"), r"Excluded.* n3 .*GPU 0 \(GPU-")
+
+    def test_the_plots_of_a_job_outlast_its_allocation(self) -> None:
+        site = self.found(trust="proven")
+        directory = site.directory
+        subprocess.run(["gpu-agent", "emulator", directory / "lib"], check=True, capture_output=True)
+        (directory / "gpus.toml").write_text(f"{EMULATED_GPU}utilization = 70\nused_mib = 9\n" * GPUS)
+        driver = ["env", f"LD_LIBRARY_PATH={directory}/lib", f"SPILLWAY_EMULATOR={directory}/gpus.toml"]
+        self.add_engine(site, f"--declare=rtx-pro-6000:{GPUS}", wrapper=driver)
+        server = WebServer.personal(site)
+        job = User(site, "ada").start("sleep 999")
+        site.wait_until("the job has a sample", lambda: first_sample(server, job), pause=1)
+        site.run("job", "cancel", job)
+        self.wait_until_released(site)
+        self.assertEqual(first_sample(server, job), {"gpu_utilization": 70, "gpu_memory_mib": 9})
 
     def test_a_secret_file_ends_with_its_job(self) -> None:
         site = self.found()
