@@ -5,10 +5,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 from ._archive import packed, upload_entries, upload_root
-from ._connection import Connection, Document, StrPath, job_path, secret_path
+from ._connection import Connection, Document, StrPath, job_path, key_path, secret_path
 from ._events import Watch
 from ._job import Job, JobArray
 from ._listing import label_params, list_jobs
@@ -150,7 +149,7 @@ class Client:
 
     def remove_endpoint_key(self, key: str) -> None:
         """Revokes the key with this name or id."""
-        self._connection.json("POST", f"/endpoint-keys/{quote(key, safe='')}/remove")
+        self._connection.json("POST", f"{key_path(key)}/remove")
 
     def notebooks(self) -> list[Document]:
         """Lists notebooks as `notebook ls` does. `saved_job` has the folder, as its checkpoint `notebook`."""

@@ -133,6 +133,10 @@ def job_path(job: str) -> str:
     return f"/jobs/{_segment(job)}"
 
 
+def key_path(key: str) -> str:
+    return f"/endpoint-keys/{_segment(key)}"
+
+
 def secret_path(name: str) -> str:
     return f"/secrets/{_segment(name)}"
 
