@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from ._archive import packed, upload_entries, upload_root
 from ._connection import Connection, Document, StrPath, job_path, key_path, secret_path
