@@ -142,6 +142,9 @@ impl AbsentJob<'_> {
                 message += &format!(": {reason}");
             }
         }
+        if self.kind == AbsenceKind::Ended && self.job.spec().is_notebook() {
+            message += "; start the notebook again on the page, or with `federation notebook`";
+        }
         let submitter = owner.map(|owner| owner.user);
         ReplicaAbsence { job: self.job.id, submitter, kind: self.kind, message }
     }
