@@ -59,6 +59,7 @@ SUITES = {
     "model-servers": Suite(Kind.UNITTEST, "model_servers", [Variable("MODEL_SERVERS", "model.gguf"), Program("curl")]),
     "slurm-endpoints": isolated(Kind.UNITTEST, "slurm.test_endpoints", *SLURM),
     "kubernetes-endpoints": isolated(Kind.UNITTEST, "kubernetes.test_endpoints", *KUBERNETES),
+    "editors": isolated(Kind.UNITTEST, "editors", *programs("ssh scp sftp podman runc busybox")),
     "data-prefetch": Suite(Kind.UNITTEST, "data.test_prefetch"),
     "health-checks": Suite(Kind.UNITTEST, "nodes.test_health_checks", programs("flock setsid")),
     "usage": Suite(Kind.UNITTEST, "usage"),
