@@ -50,8 +50,10 @@ pub(crate) async fn export(request: &mut ApiRequest) -> ApiResult<Response> {
     let view = if is_lent { UsageView::LentRecords } else { UsageView::OwnRecords };
     let query = query(request, view)?;
     let month = query.period;
+    let share = request.server.access.limits.reports.take(&request.session.tenant, 1)?;
     let mut client = request.session.client.clone();
     let stream = BodyStream::spawn(&request.session.client, |body| async move {
+        let _share = share;
         let mut pages = UsagePages::new(query);
         let mut header = Some(focus::header());
         while let Some(page) = pages.read(&mut client).await? {
@@ -70,6 +72,7 @@ pub(crate) async fn export(request: &mut ApiRequest) -> ApiResult<Response> {
 
 pub(crate) async fn of_job(request: &mut ApiRequest) -> ApiResult<Response> {
     let text: String = request.parameters.required("job")?;
+    let _share = request.server.access.limits.reports.take(&request.session.tenant, 1)?;
     let report = UsageRows::read(&mut request.session.client, usage::of_job(&text)).await?;
     report.missing.check()?;
     Ok(response::document("JobUsage", to_json(report.job_document(&text)), None))
@@ -108,6 +111,7 @@ async fn read_report(request: &mut ApiRequest) -> ApiResult<MonthReport> {
         chosen.unwrap_or(UsageGrouping { view: UsageView::ByAccount, label: String::new() });
     let query = UsageQuery { label: grouping.label.clone(), ..query(request, grouping.view)? };
     let month = query.period;
+    let _share = request.server.access.limits.reports.take(&request.session.tenant, 1)?;
     let report = UsageRows::read(&mut request.session.client, query).await?;
     report.missing.check()?;
     Ok(MonthReport { month, grouping, rows: report.rows })

@@ -25,6 +25,7 @@ const CONNECTIONS_MAX: u64 = 8_192;
 const DESCRIPTORS_PER_CONNECTION: u64 = 2;
 const UPLOADS_MAX: u64 = 64;
 const DOWNLOADS_MAX: u64 = 128;
+const REPORTS_MAX: u64 = 64;
 const SIGN_INS_MAX: u64 = 256;
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
 /// Half of the requests that a connection to a controller carries.
@@ -41,6 +42,8 @@ pub(crate) struct ServerLimits {
     pub(crate) uploads: Arc<SharePool>,
     /// Each download holds a few blocks.
     pub(crate) downloads: Arc<SharePool>,
+    /// Each usage report holds all its rows.
+    pub(crate) reports: Arc<SharePool>,
     pub(crate) sign_ins: Arc<SharePool>,
     /// The bytes of job files, of unread documents, and of the file names of uploads.
     pub(crate) memory: Arc<SharePool>,
@@ -50,7 +53,7 @@ pub(crate) struct ServerLimits {
 }
 
 specs::collections!(ServerLimits: connections, requests, visits, store_logins, uploads, downloads,
-    sign_ins, memory, disk_bytes, inodes);
+    reports, sign_ins, memory, disk_bytes, inodes);
 
 /// Counts a request for its tenant, and keeps its connection open, until all clones are dropped.
 #[derive(Clone)]
@@ -70,6 +73,7 @@ impl ServerLimits {
             store_logins: pool("tokens that have used files in the last minute", connections / 4),
             uploads: pool("uploads in progress", UPLOADS_MAX),
             downloads: pool("downloads in progress", DOWNLOADS_MAX),
+            reports: pool("usage reports in progress", REPORTS_MAX),
             sign_ins: pool("sign-ins in progress", SIGN_INS_MAX),
             memory: pool("bytes of memory for requests and answers", MEMORY_BYTES_MAX),
             disk_bytes: pool("bytes of disk space for uploads", u64::MAX),

@@ -285,7 +285,7 @@ async fn why(request: &mut PageRequest, view: &JobView) -> ApiResult<JobWhy> {
     let mut answer = request.client().call(rpc::JobWhy, &selector).await?;
     add_job_names(request, &mut answer).await;
     let span = clock.now().since(begun).times(WHY_FACTOR).min(WHY_SPAN_MAX);
-    request.caches.why.insert(key, answer.clone(), clock.now(), span);
+    request.caches.why.insert(&request.session.tenant, key, answer.clone(), clock.now(), span);
     Ok(answer)
 }
 

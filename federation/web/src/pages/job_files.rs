@@ -108,7 +108,13 @@ async fn listing(request: &mut PageRequest, view: &JobFilesView) -> ApiResult<Fi
             .collect(),
         further: results.len().saturating_sub(FILES_LISTED),
     };
-    request.caches.files.insert(key, listing.clone(), env.clock.now(), LISTING_SPAN);
+    request.caches.files.insert(
+        &request.session.tenant,
+        key,
+        listing.clone(),
+        env.clock.now(),
+        LISTING_SPAN,
+    );
     Ok(listing)
 }
 

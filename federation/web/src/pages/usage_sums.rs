@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use axum::http::Extensions;
 use federation_client::documents::usage::{RowMoney, UsageDocument};
 use federation_client::usage::UsageRows;
 use federation_client::{BUDGET, Client};
@@ -41,22 +40,22 @@ pub(super) async fn read(request: &mut PageRequest, query: UsageQuery) -> Pendin
         return previous;
     }
     // The task may outlive the request, so it counts for the tenant by itself.
-    let guard =
-        match request.server.access.limits.admit(&request.session.tenant, &Extensions::new()) {
-            Ok(guard) => guard,
-            Err(error) => return previous.or(Some(Err(error))),
-        };
-    caches.usage_reads.insert(key.clone(), (), begun, PAUSE_MAX);
+    let tenant = request.session.tenant.clone();
+    let share = match request.server.access.limits.reports.take(&tenant, 1) {
+        Ok(share) => share,
+        Err(error) => return previous.or(Some(Err(error))),
+    };
+    caches.usage_reads.insert(&tenant, key.clone(), (), begun, PAUSE_MAX);
     let (sender, receiver) = oneshot::channel();
     let clock = env.clock.clone();
     env.spawn(async move {
         let sums = Box::pin(sum_up(client, query)).await;
-        drop(guard);
+        drop(share);
         let now = clock.now();
         let factor = if sums.is_ok() { PAUSE_FACTOR } else { 0 };
         let pause = now.since(begun).times(factor).min(PAUSE_MAX);
-        caches.usage.insert(key.clone(), sums.clone(), now, pause.plus(STALE_SPAN));
-        caches.usage_reads.insert(key, (), now, pause);
+        caches.usage.insert(&tenant, key.clone(), sums.clone(), now, pause.plus(STALE_SPAN));
+        caches.usage_reads.insert(&tenant, key, (), now, pause);
         let _ = sender.send(sums);
     });
     env.timeout(PATIENCE, receiver).await.ok().and_then(Result::ok).or(previous)

@@ -19,6 +19,20 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       connect-src 'self'; base-uri 'none'; frame-ancestors 'none'";
 /// Smaller bodies are not compressed.
 const COMPRESSED_BYTES_MIN: usize = 16 << 10;
+/// The links of the navigation. Daily work comes first.
+const SCREENS: [(&str, &str); 10] = [
+    ("/", "Overview"),
+    ("/jobs", "Jobs"),
+    ("/submit", "Submit"),
+    ("/notebooks", "Notebooks"),
+    ("/endpoints", "Endpoints"),
+    ("/usage", "Usage"),
+    ("/gpus", "GPUs"),
+    ("/accounts", "Accounts"),
+    ("/secrets", "Secrets"),
+    ("/tokens", "Tokens"),
+];
+const SUBMITTER_SCREENS: [&str; 3] = ["/submit", "/notebooks", "/secrets"];
 
 #[derive(Clone)]
 pub(crate) struct Layout<'a> {
@@ -102,22 +116,10 @@ impl<'a> Layout<'a> {
     }
 
     fn links(&self) -> Vec<NavigationLink> {
-        let mut links = vec![
-            ("/", "Overview"),
-            ("/jobs", "Jobs"),
-            ("/usage", "Usage"),
-            ("/endpoints", "Endpoints"),
-            ("/gpus", "GPUs"),
-            ("/accounts", "Accounts"),
-        ];
-        if self.user.is_some_and(|user| may_call(user, Method::JobSubmit)) {
-            links.push(("/notebooks", "Notebooks"));
-            links.push(("/secrets", "Secrets"));
-            links.push(("/submit", "Submit"));
-        }
-        links.push(("/tokens", "Tokens"));
-        let links = links.into_iter();
-        links
+        let may_submit = self.user.is_some_and(|user| may_call(user, Method::JobSubmit));
+        SCREENS
+            .into_iter()
+            .filter(|(path, _)| may_submit || !SUBMITTER_SCREENS.contains(path))
             .map(|(path, label)| NavigationLink {
                 path,
                 label,
