@@ -118,8 +118,8 @@ function setScript(form, editor, name, text) {
  */
 function fileName(language, text) {
   if (text.startsWith("#!")) return scriptName || "script";
-  if (/^(\s*(#.*|---)\n)*\s*(apiVersion|kind):/.test(text)) return "job";
   if (language === "python") return /\.py$/i.test(scriptName) ? scriptName : "script.py";
+  if (/^((#.*|---)?\n)*(apiVersion|kind):/.test(text)) return "job";
   if (/\.(sh|bash|sbatch|slurm)$/i.test(scriptName)) return scriptName;
   return scriptName && "script.sh";
 }
@@ -255,8 +255,8 @@ function warningLines(texts) {
 /** @param {Cost | undefined} cost */
 function costLines(cost) {
   if (!cost) return [];
-  const euros = cost.eur === null ? "" : ` and ${cost.eur} EUR`;
-  return [create("p", "", `Highest cost: ${cost.gpu_hours} GPU-hours${euros}`)];
+  const euros = cost.eur === null ? "" : ` and ${cost.eur.toFixed(2)} EUR`;
+  return [create("p", "", `Highest cost: ${Number(cost.gpu_hours.toFixed(2))} GPU-hours${euros}`)];
 }
 
 /** @param {{sites: Reason[], queue: Reason[], warnings: string[], highest_cost?: Cost}} status */

@@ -8,6 +8,8 @@ const NAME_BYTES_MAX = 100;
 /** A browser does not tell which files are programs. */
 const MODE = "0000755";
 const SCRIPT_BYTES_MAX = 128 << 10;
+/** The server explains the formats that it does not read. */
+const ARCHIVE = /\.(zip|tar|tgz|tar\.\w+|7z|rar)$/i;
 const encoder = new TextEncoder();
 
 /**
@@ -24,8 +26,7 @@ function selection(form) {
   }
   const single = [...(find(form, "#upload", HTMLInputElement).files ?? [])];
   for (const file of single) files.set(file.name, file);
-  // The server explains the formats that it does not read.
-  const isArchive = files.size === 1 && /\.(zip|tar|tgz|tar\.\w+|7z|rar)$/i.test(single[0]?.name ?? "");
+  const isArchive = files.size === 1 && ARCHIVE.test(single[0]?.name ?? "");
   return { files, archive: isArchive ? single[0] : undefined, hasGit };
 }
 
@@ -46,7 +47,9 @@ function describe(form) {
   const bytes = [...files.values()].reduce((sum, file) => sum + file.size, 0);
   const content = archive ? `the content of ${archive.name}` : filesText(files.size, bytes);
   const replaces = form.dataset.hasUploads ? ", in place of the earlier files" : "";
-  const text = `The job starts with ${content}${hasGit ? ", without .git" : ""}${replaces}.`;
+  let text = `The job starts with ${content}${hasGit ? ", without .git" : ""}${replaces}.`;
+  if (files.has(".gitignore") || files.has(".spillwayignore")) text += " Ignored files are sent too.";
+  if (!archive && [...files.keys()].some((name) => ARCHIVE.test(name))) text += " Archives among them stay packed.";
   find(form, "[data-chosen] span", HTMLElement).textContent = text;
   find(form, "[data-chosen]", HTMLElement).hidden = files.size === 0;
   find(form, ".choice", HTMLElement).hidden = !/\.zip$/i.test(archive?.name ?? "");
