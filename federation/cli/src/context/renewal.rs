@@ -56,6 +56,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Usage(_)
         | Command::Registry(_)
         | Command::Secret(_)
+        | Command::Endpoint(_)
         | Command::Notebook(_)
         | Command::Token(_)
         | Command::Data(_)
