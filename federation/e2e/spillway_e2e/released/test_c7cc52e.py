@@ -76,6 +76,8 @@ class Backups(MixedTest):
         backup = back_up(home)
         submit(home, "sleep 1", "--wait")
         home.wait_until("it is signed", lambda: not report(host, "--by=peer")["berlin"]["unsigned"])
+        journal = home.directory / "c1/usage"
+        home.wait_until("the batch is in the journal", lambda: any(it.stat().st_size for it in journal.glob("*.log")))
         expected = report(home, "--by=peer")["giga"]["gpu_hours"]
         home.programs = NEW
         restore(home, backup, lose_controllers(home), "restored")
@@ -83,7 +85,7 @@ class Backups(MixedTest):
         printing = ["usage", "statement", "--peer=giga", THIS_MONTH]
         home.wait_until("the batch is back", lambda: home.call(*printing).returncode == 0)
         statement = home.run(*printing)
-        [old] = (home.directory / "c1/usage").glob("*.log")
+        [old] = journal.glob("*.log")
         shutil.copy(old, home.directory / "restored/usage")
         self.assertEqual(report(home, "--by=peer")["giga"]["gpu_hours"], expected)
         self.assertEqual(home.run(*printing), statement)
