@@ -78,6 +78,7 @@ class Backups(MixedTest):
         home.wait_until("it is signed", lambda: not report(host, "--by=peer")["berlin"]["unsigned"])
         journal = home.directory / "c1/usage"
         home.wait_until("the batch is in the journal", lambda: any(it.stat().st_size for it in journal.glob("*.log")))
+        old_disk = shutil.copytree(journal, home.directory / "old-disk")
         expected = report(home, "--by=peer")["giga"]["gpu_hours"]
         home.programs = NEW
         restore(home, backup, lose_controllers(home), "restored")
@@ -85,7 +86,7 @@ class Backups(MixedTest):
         printing = ["usage", "statement", "--peer=giga", THIS_MONTH]
         home.wait_until("the batch is back", lambda: home.call(*printing).returncode == 0)
         statement = home.run(*printing)
-        [old] = journal.glob("*.log")
+        [old] = old_disk.glob("*.log")
         shutil.copy(old, home.directory / "restored/usage")
         self.assertEqual(report(home, "--by=peer")["giga"]["gpu_hours"], expected)
         self.assertEqual(home.run(*printing), statement)
