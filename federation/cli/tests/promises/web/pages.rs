@@ -14,10 +14,11 @@ use crate::promises::harness::user::User;
 const MARKER: &str = "xq7";
 /// `waiting` is the other tenant's queued job.
 const SCREENS: &str = "/ /?range=90d /jobs /jobs?state=running /jobs?q=xq /jobs/waiting /gpus \
-    /gpus?colour=health /nodes/b1 /accounts /search?q=xq /search?q=b1";
+    /gpus?colour=health /nodes/b1 /accounts /search?q=xq /search?q=b1 /usage";
 /// These name the marked tenant to a user that may see it.
 const REVEALING: &str = "/jobs /nodes/b1 /nodes/b1/gpus /accounts /search?q=xq \
-    /api/v1/history";
+    /api/v1/history /usage /usage?by=user /api/v1/usage /api/v1/usage/report.csv?by=job \
+    /api/v1/usage/export.csv /api/v1/search?q=xq /api/v1/nodes/b1/jobs";
 const MARKUP: &str = "<script>a()</script>";
 const ESCAPED: &str = "&#60;script&#62;a()&#60;/script&#62;";
 
