@@ -34,7 +34,8 @@ async function send(form, result) {
     return;
   }
   form.reset();
-  const advice = `Copy the ${kind} now: it is not shown again. ${form.dataset.advice}`;
+  const subject = created.endpoint ? `${kind} for ${created.endpoint}` : kind;
+  const advice = `Copy the ${subject} now: it is not shown again. ${form.dataset.advice}`;
   showSecret(result, created[kind], advice);
   await refresh();
 }
