@@ -109,6 +109,7 @@ pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
         () = stopped => {}
         () = stdin_closed => {}
     }
+    server.close().await;
     Ok(())
 }
 

@@ -197,6 +197,11 @@ impl WebServer {
         }
     }
 
+    /// Ends the sessions to replicas. A node would wait for them until they time out.
+    pub async fn close(&self) {
+        self.state.access.own_client().close().await;
+    }
+
     /// Answers requests until the future is dropped.
     pub async fn run(&self) {
         let env = self.state.access.env();

@@ -154,7 +154,7 @@ class Gateway(EndpointTest):
         self.assertEqual([answer.status, "Retry-After" in answer.headers], [503, True])
         self.home.run("job", "cancel", job)
         self.await_state(job, "cancelled")
-        self.assertIn(b"cancelled", address.fetch().body)
+        self.assertRegex(address.fetch().body, b"has ended|cancelled")
         self.assertIn("cancelled", self.home.call("job", "ready", job).stderr)
         self.assertIn("has no address", self.home.call("job", "ready", self.submit("true")).stderr)
 

@@ -158,7 +158,7 @@ impl Gateway {
             request = failure.unsent.ok_or_else(|| unanswered(slot.job(), &reason))?;
             tries += 1;
             if tries == TRIES_MAX {
-                break unavailable(format!("cannot connect to job {}: {reason}", slot.job()));
+                break unavailable(format!("cannot connect to {}: {reason}", slot.job()));
             }
         };
         discard(&self.env, request.into_body().into_data_stream());
@@ -222,7 +222,7 @@ fn unavailable(reason: String) -> ApiError {
 }
 
 fn unanswered(job: JobId, reason: &str) -> ApiError {
-    ApiError::new(FaultCode::OutcomeUnknown, format!("job {job} has not answered: {reason}"))
+    ApiError::new(FaultCode::OutcomeUnknown, format!("{job} has not answered: {reason}"))
         .with_hint("it may have received the request; see the job's output")
         .with_status(StatusCode::BAD_GATEWAY)
 }

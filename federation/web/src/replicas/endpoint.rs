@@ -203,7 +203,7 @@ impl EndpointState {
         let absent = absences.iter().find(|it| filter.admits(it.job, it.submitter.as_ref()));
         match (absent, stopping) {
             (Some(absent), _) => absent.message.clone(),
-            (None, Some(replica)) => format!("job {} is stopping", replica.job),
+            (None, Some(replica)) => format!("{} is stopping", replica.job),
             (None, None) => NO_JOB.into(),
         }
     }

@@ -74,5 +74,7 @@ fn unconnected(fault: Fault) -> ProbeResult {
     if is_at_limit(&fault) || fault.code == FaultCode::Timeout {
         return ProbeResult::Silent;
     }
-    ProbeResult::Unreachable(fault.message)
+    let advice =
+        if fault.code == FaultCode::NotFound { "; a server must use `$MASTER_PORT`" } else { "" };
+    ProbeResult::Unreachable(format!("{}{advice}", fault.message))
 }

@@ -114,8 +114,8 @@ impl Replica {
         let state = self.state.lock();
         let job = self.attempt.job;
         (!state.is_stopping).then(|| match state.health.obstacle() {
-            Some(reason) => format!("job {job} is not ready: {reason}"),
-            None => format!("job {job} has {REQUESTS_MAX} open requests"),
+            Some(reason) => format!("{job} is not ready: {reason}"),
+            None => format!("{job} has {REQUESTS_MAX} open requests"),
         })
     }
 
