@@ -1,5 +1,7 @@
 //! `ssh -R`: a listener in the job, whose connections become SSH channels.
 
+use std::sync::Once;
+
 use fabric_quic::env::Env;
 use fabric_quic::lane::session_stream::{SessionStream, StreamReceiver, StreamSender, lost};
 use federation_client::jobs::session::OpenSession;
@@ -59,6 +61,7 @@ impl ReverseForwarder {
 
     /// A failure of the stream needs no message, because the session's end disconnects `ssh`.
     async fn run(&self, port: u16, mut receiver: StreamReceiver) {
+        let note = Once::new();
         let mut accepting = FuturesUnordered::new();
         loop {
             let frame = tokio::select! {
@@ -68,7 +71,7 @@ impl ReverseForwarder {
             let Ok(StreamFrame::Listener(event)) = frame else { return };
             match event {
                 ListenerEvent::Incoming(incoming) => {
-                    accepting.push(self.accept(IncomingConnection { port, ..incoming }));
+                    accepting.push(self.accept(IncomingConnection { port, ..incoming }, &note));
                 }
                 ListenerEvent::Refused(_) => raw_note(&format!(
                     "spillway: a connection to port {port} was refused, because no process of the \
@@ -80,16 +83,13 @@ impl ReverseForwarder {
     }
 
     /// The connection waits while a store or the agent is at its limit of streams.
-    async fn accept(&self, incoming: IncomingConnection) {
-        let mut is_reported = false;
+    async fn accept(&self, incoming: IncomingConnection, note: &Once) {
         let stream = loop {
             match self.session.accept(incoming).await {
                 Ok(stream) => break stream,
                 Err(fault) if fault.code == FaultCode::NotFound => return,
-                Err(fault) if !is_reported => raw_note(&fault_line(&fault)),
-                Err(_) => {}
+                Err(fault) => note.call_once(|| raw_note(&fault_line(&fault))),
             }
-            is_reported = true;
             self.env.sleep(RETRY_PAUSE).await;
         };
         self.env.spawn(Box::pin(self.clone().forward(incoming, stream)));
