@@ -28,6 +28,8 @@ pub const CHUNK_BYTES: usize = 32 << 10;
 /// The largest frame after a stream's request.
 pub const FRAME_BYTES_MAX: usize = CHUNK_BYTES + 64;
 pub const WINDOW_FRAMES: usize = LANE_QUEUE / 2;
+/// The window of an endpoint's connection. A gateway holds that of each visitor who reads slowly.
+const NARROW_WINDOW_FRAMES: usize = WINDOW_FRAMES / 4;
 /// Credit is returned in batches of this size.
 const CREDIT_FRAMES: u32 = 8;
 
@@ -74,6 +76,11 @@ impl SessionStream {
 }
 
 impl StreamSender {
+    /// Reduces the window to a quarter. Call it once, before any data is sent.
+    pub fn narrow_window(&self) {
+        self.credit.forget_permits(WINDOW_FRAMES - NARROW_WINDOW_FRAMES);
+    }
+
     /// Waits for credit, for ever if the stream is lost. [`StreamReceiver::recv`] reports that.
     pub async fn send(&self, frame: &StreamFrame) {
         if let Ok(permit) = self.credit.acquire().await {

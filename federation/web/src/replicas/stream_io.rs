@@ -27,6 +27,7 @@ pub(super) struct ChunkReader {
 }
 
 pub(super) fn byte_stream(env: &Env, stream: SessionStream) -> Join<ChunkReader, DuplexStream> {
+    stream.sender.narrow_window();
     let (writer, written) = tokio::io::duplex(CHUNK_BYTES);
     let (to_reader, chunks) = mpsc::channel(1);
     env.spawn(copy(env.clone(), stream, written, to_reader));

@@ -167,6 +167,7 @@ impl AgentSessions {
                 sender.send(&call.next().await?).await;
             },
             StreamTarget::Exposed(_) => {
+                sender.narrow_window();
                 drop(call);
                 let mut connection = tcp_stream(&mut descriptors).map_err(unusable)?;
                 let server = descriptors.pop().map(|it| ExitProbe(it.into()));
