@@ -28,6 +28,7 @@ pub mod statement;
 pub mod usage;
 
 pub use connection::lane::SubmitLane;
+pub use connection::turns::CallTurns;
 pub use connection::{BUDGET, Client, GatewayCaller, Stale, Target};
 pub use error::{ClientError, ClientResult};
 pub use observer::{Observer, Unobserved};

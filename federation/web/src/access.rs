@@ -8,7 +8,7 @@ use fabric_files::block::digest;
 use fabric_quic::env::Env;
 use fabric_quic::pki::pin_of;
 use fabric_quic::token::{Token, TokenKind};
-use federation_client::{BUDGET, Client, GatewayCaller, login};
+use federation_client::{BUDGET, CallTurns, Client, GatewayCaller, login};
 use parking_lot::Mutex;
 use specs::fault::FaultCode;
 use specs::unit::{Instant, Millis};
@@ -26,6 +26,8 @@ const LOGIN_SPAN: Millis = Millis(60_000);
 const TENANT_SPAN: Millis = Millis(60_000);
 /// How long a token's tenant, and a tenant's connection, are kept without a request.
 const UNUSED_SPAN: Millis = Millis(120_000);
+/// How long a request waits for its tenant's connection, before it dials by itself.
+const CONNECT_SPAN: Millis = Millis(2_000);
 /// Most job files of one tenant that are analysed at a time. Each has a thread.
 const ANALYSES_MAX: usize = 2;
 /// Most open requests and streams of one token, so that it cannot take its tenant's whole share.
@@ -61,6 +63,8 @@ struct KnownToken {
 struct TenantState {
     /// Holds the tenant's connection to a controller, which carries few concurrent requests.
     client: Client,
+    connecting: Arc<Semaphore>,
+    turns: CallTurns,
     analyses: Arc<Semaphore>,
     used_at: Instant,
 }
@@ -160,7 +164,9 @@ impl SiteAccess {
                 session.tenant = tenant;
             }
         }
-        self.limits.admit(&session.tenant, request)
+        let guard = self.limits.admit(&session.tenant, request)?;
+        self.connect(session).await;
+        Ok(guard)
     }
 
     async fn find_tenant(
@@ -183,6 +189,7 @@ impl SiteAccess {
         {
             return Ok(known.tenant);
         }
+        self.connect(session).await;
         let user = session.client.call(rpc::UserWhoami, &Empty {}).await;
         self.end(session);
         let tenant = Tenant::of_user(&user?);
@@ -202,7 +209,13 @@ impl SiteAccess {
         let state = tenants.entry(tenant.clone()).or_insert_with(|| {
             let mut client = self.own_client();
             client.disconnect();
-            TenantState { client, analyses: Arc::new(Semaphore::new(ANALYSES_MAX)), used_at: now }
+            TenantState {
+                client,
+                connecting: Arc::new(Semaphore::new(1)),
+                turns: CallTurns::default(),
+                analyses: Arc::new(Semaphore::new(ANALYSES_MAX)),
+                used_at: now,
+            }
         });
         state.used_at = now;
         state.clone()
@@ -210,7 +223,25 @@ impl SiteAccess {
 
     fn use_connection_of(&self, tenant: &Tenant, client: &mut Client) {
         client.disconnect();
-        client.adopt_connection(&self.tenant_state(tenant).client);
+        let state = self.tenant_state(tenant);
+        client.adopt_connection(&state.client);
+        client.share_turns(state.turns);
+    }
+
+    /// Lets a burst of requests share one new connection. The request itself reports a failure.
+    async fn connect(&self, session: &mut Session) {
+        if session.caller.is_none() || session.client.is_connected() {
+            return;
+        }
+        let connecting = self.tenant_state(&session.tenant).connecting;
+        let attempt = Box::pin(async {
+            let _turn = connecting.acquire().await;
+            self.use_connection_of(&session.tenant, &mut session.client);
+            if session.client.connect().await.is_ok() {
+                self.end(session);
+            }
+        });
+        let _ = self.env().timeout(CONNECT_SPAN, attempt).await;
     }
 
     /// Waits until the tenant may analyse another job file.

@@ -4,6 +4,7 @@
 mod batch;
 pub(crate) mod lane;
 mod request;
+pub(crate) mod turns;
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -36,6 +37,7 @@ use specs::wire::method::{Method, Rpc, rpc};
 
 use crate::{ClientError, ClientResult, Observer, Unobserved};
 use request::{Call, Effect, GatewaySigner, OpenConnection, put_first};
+use turns::CallTurns;
 
 /// How long a request is retried by default.
 pub const BUDGET: Millis = Millis(15_000);
@@ -103,6 +105,7 @@ pub struct Client {
     pub(crate) observer: Arc<dyn Observer>,
     /// Set if this client is a gateway's, and passes on the requests of another user.
     caller: Option<Arc<GatewayCaller>>,
+    turns: Option<CallTurns>,
     /// Replaces `endpoint` for stores, which know no gateways.
     store_endpoint: Option<Endpoint>,
     /// The only controller that may receive requests.
@@ -153,6 +156,7 @@ impl Client {
             renewal_at: Instant(u64::MAX),
             observer: Arc::new(Unobserved),
             caller: None,
+            turns: None,
             store_endpoint: None,
             controller_key: None,
             log_pool: Arc::default(),

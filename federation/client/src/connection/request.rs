@@ -107,6 +107,7 @@ impl Client {
     /// Retries until a response, a final fault or the timeout. The time that a controller holds a
     /// long poll does not count against the timeout.
     pub(super) async fn send_with_retries(&mut self, call: &Call) -> ClientResult<Bytes> {
+        let _turn = if call.wait == Millis::ZERO { self.turn(|it| &it.calls).await? } else { None };
         let begun = self.env.clock.now();
         let mut limit = begun.after(self.budget);
         let mut is_unsure = false;
@@ -163,11 +164,7 @@ impl Client {
         timeouts: RequestTimeouts,
         left: Millis,
     ) -> AttemptResult {
-        let dialed = self.env.clone().timeout(left, self.connection()).await;
-        let dialed = dialed.unwrap_or_else(|_| {
-            Err(Fault::new(FaultCode::Unreachable, "no controller was reached in time"))
-        });
-        let connection = match dialed {
+        let connection = match self.connection_within(left).await {
             Ok(connection) => connection,
             Err(fault) => {
                 return AttemptResult {
@@ -195,6 +192,14 @@ impl Client {
         };
         let held = self.env.clock.now().since(begun).min(call.wait);
         AttemptResult { outcome, held, is_from_controller }
+    }
+
+    async fn connection_within(&mut self, span: Millis) -> Result<Connection, Fault> {
+        let _turn = if self.is_connected() { None } else { self.turn(|it| &it.dials).await? };
+        let dialed = self.env.clone().timeout(span, Box::pin(self.connection())).await;
+        dialed.unwrap_or_else(|_| {
+            Err(Fault::new(FaultCode::Unreachable, "no controller was reached in time"))
+        })
     }
 
     async fn send_hedged(
@@ -255,7 +260,11 @@ impl Client {
 
     /// Sends the request over a new connection: a restarted controller does not know the old one.
     async fn send_to(&self, server: String, call: &Call, span: Millis) -> HedgedResult {
-        match self.dial_one(&server).await {
+        let dialed = match self.turn(|it| &it.hedges).await {
+            Ok(_turn) => self.dial_one(&server).await,
+            Err(fault) => Err(fault),
+        };
+        match dialed {
             Ok(connection) => {
                 let connection = OpenConnection(connection);
                 let answer = send_once(&connection.0, call, span).await;

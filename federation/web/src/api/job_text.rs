@@ -88,11 +88,22 @@ impl JobText {
         let name = job_name(program.rsplit('/').next().unwrap_or_default());
         let command = ["/bin/sh".to_owned(), "-c".to_owned(), self.text.replace("\r\n", "\n")];
         let reading = source::read_command(&name, &command, settings);
-        reading.map_err(|error| ApiError::of_reading(error, &self.name))
+        let mut reading = reading.map_err(|error| ApiError::of_reading(error, &self.name))?;
+        reading.warnings.extend((1..).zip(self.text.lines()).find_map(language_warning));
+        Ok(reading)
     }
 
     fn source<'a>(&'a self, text: &'a str) -> JobSource<'a> {
         let name = &self.name;
         JobSource { name, path: Path::new(name), text, arguments: self.arguments.clone() }
     }
+}
+
+fn language_warning((number, line): (usize, &str)) -> Option<Problem> {
+    let message = match line.split_whitespace().next()? {
+        "source" | "[[" => "`/bin/sh` may not know this command; begin with the line `#!/bin/bash`",
+        "import" | "from" if number == 1 => "this looks like Python, but `/bin/sh` runs it",
+        _ => return None,
+    };
+    Some(Problem { line: Some(number), message: message.into(), hint: String::new() })
 }
