@@ -145,6 +145,7 @@ impl ClientSettings for RequestSettings {
         let options = &self.options;
         if let Some(name) = &options.name {
             file.metadata.name.clone_from(name);
+            file.spec.slurm.script.iter_mut().for_each(|it| it.job_name = Some(name.clone()));
         }
         let spec = &mut file.spec;
         for (name, value) in &options.env {
