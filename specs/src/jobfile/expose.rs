@@ -42,6 +42,13 @@ impl RawExpose {
             return Err(JobFileError::new(Path::of("spec.expose.ready"), "the job is not exposed")
                 .with_hint("name its endpoint with --expose or `spec.expose.name`"));
         }
+        if self.name.parse::<u16>().is_ok() {
+            return Err(JobFileError::new(
+                Path::of("spec.expose.name"),
+                "takes a name, not a port",
+            )
+            .with_hint("choose a name such as `chat`, and let the server listen on $MASTER_PORT"));
+        }
         let expose = ExposeSpec {
             name: named(&Path::of("spec.expose.name"), &self.name)?,
             ready: self.ready.unwrap_or_default(),

@@ -26,6 +26,7 @@ fn written_fields_of_an_exposed_job_keep_their_meaning() {
 
 #[test]
 fn an_invalid_endpoint_is_refused_at_its_field() {
+    assert_error(with("  expose: {name: '80'}"), "spec.expose.name", "'80'", "not a port");
     assert_error(with("  expose: {name: My_Chat}"), "spec.expose.name", "My", "try `my-chat`");
     assert_error(with("  expose: {name: a, ready: up}"), "spec.expose.ready", "up", "`/health`");
 }
