@@ -7,6 +7,8 @@ const BLOCK_BYTES = 512;
 const NAME_BYTES_MAX = 100;
 /** A browser does not tell which files are programs. */
 const MODE = "0000755";
+/** The page stands still while the browser looks at each file. */
+const MANY_FILES = 2000;
 const SCRIPT_BYTES_MAX = 128 << 10;
 /** The server explains the formats that it does not read. */
 const ARCHIVE = /\.(zip|tar|tgz|tar\.\w+|7z|rar)$/i;
@@ -44,10 +46,13 @@ export function startFiles(form) {
 /** @param {HTMLElement} form */
 function describe(form) {
   const { files, archive, hasGit } = selection(form);
-  const bytes = [...files.values()].reduce((sum, file) => sum + file.size, 0);
-  const content = archive ? `the content of ${archive.name}` : filesText(files.size, bytes);
+  const isMany = files.size > MANY_FILES;
+  const bytes = isMany ? 0 : [...files.values()].reduce((sum, file) => sum + file.size, 0);
+  const amount = isMany ? `${files.size} files` : filesText(files.size, bytes);
+  const content = archive ? `the content of ${archive.name}` : amount;
   const replaces = form.dataset.hasUploads ? ", in place of the earlier files" : "";
   let text = `The job starts with ${content}${hasGit ? ", without .git" : ""}${replaces}.`;
+  if (isMany) text += " A zip file of them is sent faster.";
   if (files.has(".gitignore") || files.has(".spillwayignore")) text += " Ignored files are sent too.";
   if (!archive && [...files.keys()].some((name) => ARCHIVE.test(name))) text += " Archives among them stay packed.";
   find(form, "[data-chosen] span", HTMLElement).textContent = text;

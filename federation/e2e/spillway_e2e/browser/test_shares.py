@@ -105,6 +105,20 @@ def test_the_users_of_all_subaccounts_have_one_share_of_streams(tenants: Tenants
     tenants.site.wait_until("the share returns", lambda: tenants.busy[0].call("/whoami").status == 200)
 
 
+def test_unread_downloads_do_not_block_the_download_of_another_tenant(tenants: Tenants, held: ExitStack) -> None:
+    routes = []
+    for caller in [tenants.busy[0], tenants.other]:
+        body = form({"command": "head -c 64M /dev/zero >large", "outputs": ["large"]})
+        job = caller.call("/jobs", body).document["jobs"][0]
+        tenants.site.run("job", "wait", job)
+        routes.append(f"/jobs/{job}/files/large")
+    for _ in range(TENANT_REQUESTS):
+        assert held.enter_context(closing(tenants.busy[0].begin(routes[0]))).getresponse().status == 200
+    assert tenants.busy[0].call(routes[0]).status == 503
+    with closing(tenants.other.begin(routes[1])) as download:
+        assert len(download.getresponse().read()) == 64 * MIB
+
+
 @pytest.mark.parametrize(
     "sent",
     [b"", b"GET / HTTP/1.1\r\nHo", b"POST /login HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nt"],
