@@ -57,7 +57,8 @@ impl Listed for AuditEntry {
 /// `user/ada role=viewer->operator`. Only JSON has the attributes of a key and the keys of a name.
 fn describe(object: &AuditObject) -> String {
     let mut words = vec![object.name.clone()];
-    let is_key = object.name.starts_with("key/");
+    let is_key = object.name.starts_with("key/")
+        && object.values.iter().all(|value| value.name != "endpoint");
     for value in object.values.iter().filter(|value| !is_key && value.name != "keys") {
         let after = value.after.as_deref().unwrap_or("-");
         words.push(match &value.before {

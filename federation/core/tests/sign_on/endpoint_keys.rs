@@ -1,8 +1,8 @@
 //! The keys and passes of endpoints.
 
 use federation_core::{
-    AddEndpointKey, Command, Principal, RemoveEndpointKey, Reply, authenticate, endpoint_key_views,
-    endpoint_visitor,
+    AddEndpointKey, Command, MergeRevocations, Principal, RemoveEndpointKey, Reply, RestorePlan,
+    authenticate, endpoint_key_views, endpoint_visitor, list_update, restore,
 };
 use specs::fault::FaultCode;
 use specs::id::KeyId;
@@ -166,4 +166,23 @@ fn the_keys_and_passes_of_a_user_are_bounded() {
     let further = addition(&mut lab, bob);
     assert_eq!(refused(commit(&mut lab, &further)), FaultCode::Conflict);
     assert_eq!(lab.site.state.endpoint_keys.len(), 164);
+}
+
+#[test]
+fn a_restore_revives_neither_a_pass_nor_a_removed_key() {
+    let (mut lab, bob) = lab_with_bob();
+    let kept = add_key(&mut lab, bob);
+    let removed = add_key(&mut lab, bob);
+    add_pass(&mut lab, bob);
+    let backup = lab.site.state.clone();
+    assert_eq!(remove(&mut lab, bob, removed), Reply::Done);
+    let list = list_update(&lab.site.state, None).unwrap();
+    let at = lab.site.wall();
+    let plan = RestorePlan { at, address: "berlin:1".into(), request: "restore".parse().unwrap() };
+    lab.site.state = restore(&backup, &plan).0;
+    assert!(!enters(&lab, removed));
+    let merge =
+        MergeRevocations { number: list.number, digest: list.digest, entries: list.entries, at };
+    lab.site.apply(Command::MergeRevocations(merge));
+    assert_eq!(Vec::from_iter(lab.site.state.endpoint_keys.keys().copied()), [kept]);
 }
