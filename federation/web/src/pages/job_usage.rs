@@ -112,8 +112,10 @@ fn plots(history: &HistoryView) -> Vec<Plot> {
         memory.label = "GiB".into();
         memory.milli.iter_mut().for_each(|milli| *milli /= 1_024);
     }
+    // A plot that is filled to its top would suggest that the memory is full.
+    let top = memory.milli.iter().max().map_or(0, |peak| (peak + peak / 4) / 1_000);
     vec![
         Plot::reaching(100, "utilization-plot", "Mean utilization of the GPUs", history, &[busy]),
-        Plot::new("memory-plot", "Used memory of the fullest GPU", history, &[memory]),
+        Plot::reaching(top, "memory-plot", "Used memory of the fullest GPU", history, &[memory]),
     ]
 }
