@@ -56,7 +56,7 @@ class Drain(EndpointTest):
 
     def test_the_other_nodes_of_a_gang_wait_too(self) -> None:
         script = f'[ $RANK = 0 ] && exec "$@"; exec python3 -c "import signal; signal.pause()" worker-{self.name}'
-        flags = [f"--expose={self.name}", LONG_GRACE, "--site=giga", "--nodes=2", "--gpus-per-node=8"]
+        flags = [f"--expose={self.name}", LONG_GRACE, "--site=giga", "--nodes=2", "--gpus-per-node=5"]
         job = self.home.run("job", "run", "-o", "name", *flags, "--", "sh", "-c", script, "sh", *SERVER).strip()
         self.addCleanup(self.home.call, "job", "cancel", job)
         self.home.run("job", "ready", job)
