@@ -2,6 +2,7 @@
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use federation_client::display::span;
 use federation_client::documents::usage::{GoodputDocument, UsageDocument, loss_text};
 use federation_client::usage::of_job;
 use specs::job::files::size_text;
@@ -13,7 +14,7 @@ use super::request::PageRequest;
 use super::usage_sums;
 use crate::widgets::figure::Figure;
 use crate::widgets::plot::{Layer, Plot};
-use crate::widgets::text::{agree, amount, counted, duration, euros, sentence};
+use crate::widgets::text::{agree, counted, euros, hours, sentence};
 
 /// A plot with a lower peak is in MiB.
 const GIB_PLOT_MIB_MIN: u64 = 10 << 10;
@@ -62,8 +63,8 @@ impl UsageSection {
 
 fn no_samples(is_active: bool) -> &'static str {
     if is_active {
-        return "Plots appear within a minute of the start, unless the GPUs report no figures or \
-                are shared with another job.";
+        return "Plots appear within a minute of the start, unless the GPUs report no figures, are \
+                shared with another job, or belong to a site with an older release.";
     }
     "There are no plots: the job was too short, is too old, or its GPUs reported no figures or \
      were shared."
@@ -71,8 +72,8 @@ fn no_samples(is_active: bool) -> &'static str {
 
 fn goodput_figure(goodput: &Goodput, total: &UsageRow) -> Figure {
     let percent = GoodputDocument::from(goodput).percent;
-    let kept = duration(goodput.kept);
-    let elapsed = duration(goodput.elapsed());
+    let kept = span(goodput.kept);
+    let elapsed = span(goodput.elapsed());
     let mut figure = Figure::new("Goodput", format!("{percent:.1}\u{a0}%"))
         .with_note(format!("{kept} of {elapsed} went into work that was kept."));
     for loss in &goodput.losses {
@@ -81,7 +82,7 @@ fn goodput_figure(goodput: &Goodput, total: &UsageRow) -> Figure {
     let usage = UsageDocument::from(&total.charged.unwrap_or(total.totals));
     if usage.lost_gpu_hours > 0.0 {
         let cost = usage.lost_eur.map(|eur| format!(", {}", euros(Some(eur)))).unwrap_or_default();
-        let hours = amount(usage.lost_gpu_hours);
+        let hours = hours(usage.lost_gpu_hours);
         figure = figure.with_note(format!("Lost to faults of a site: {hours} GPU-hours{cost}."));
     }
     figure

@@ -15,7 +15,7 @@ use super::usage_sums;
 use crate::api::usage::month;
 use crate::error::{ApiError, ApiResult};
 use crate::widgets::figure::Figure;
-use crate::widgets::text::{amount, euros, link};
+use crate::widgets::text::{amount, euros, hours, link};
 
 /// The first is the default.
 const VIEWS: [UsageView; 3] = [UsageView::ByJob, UsageView::ByUser, UsageView::ByAccount];
@@ -151,7 +151,7 @@ impl UsageChoice {
             name: row_name(row),
             link: self.row_link(&row.name),
             cost: euros(usage_sums::due(row)),
-            hours: amount(usage.gpu_hours),
+            hours: hours(usage.gpu_hours),
             utilization: usage
                 .gpu_utilization
                 .map(|it| format!("{it:.0}\u{a0}%"))

@@ -15,7 +15,7 @@ use super::cache::UsageSums;
 use super::request::PageRequest;
 use crate::error::ApiResult;
 use crate::widgets::figure::Figure;
-use crate::widgets::text::{amount, euros, sentence};
+use crate::widgets::text::{euros, hours, sentence};
 
 const ROWS_KEPT: usize = 100;
 /// How long a page waits for a report.
@@ -89,7 +89,7 @@ pub(super) fn cost_figure(label: &str, sums: &PendingSums) -> Figure {
         None => return Figure::new(label, "Calculating…"),
     };
     let money = RowMoney::from(&sums.total);
-    let hours = amount(UsageDocument::from(&sums.total.totals).gpu_hours);
+    let hours = hours(UsageDocument::from(&sums.total.totals).gpu_hours);
     let mut figure =
         Figure::new(label, euros(due(&sums.total))).with_note(format!("For {hours} GPU-hours."));
     if money.credit_eur != 0.0 {

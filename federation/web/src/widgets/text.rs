@@ -21,6 +21,11 @@ pub(crate) fn amount(value: f64) -> String {
     format!("{}{}.{cents}", if value < 0.0 { "-" } else { "" }, with_separators(whole.into()))
 }
 
+/// GPU-hours, with enough decimals to check the cost of a short job.
+pub(crate) fn hours(value: f64) -> String {
+    if (0.01..1.0).contains(&value) { format!("{value:.4}") } else { amount(value) }
+}
+
 /// `None` stands for usage without a price.
 pub(crate) fn euros(value: Option<f64>) -> String {
     value.map_or_else(|| "No price".into(), |value| format!("{}\u{a0}EUR", amount(value)))
