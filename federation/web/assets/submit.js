@@ -19,8 +19,12 @@ export function start(form) {
   startFiles(form);
   if (form.dataset.from) fillFrom(form, editor, form.dataset.from);
   form.querySelector("#script")?.addEventListener("change", () => openScript(form, editor));
+  const result = find(form, "[data-result]", HTMLElement);
+  const introduction = [...result.children];
   form.addEventListener("input", () => {
     key = newKey();
+    // The result of a check no longer applies. An error stays while it is being corrected.
+    if (result.querySelector(".why")) result.replaceChildren(...introduction);
   });
   form.addEventListener("click", ({ target }) => {
     if (!(target instanceof HTMLElement && target.dataset.example)) return;

@@ -164,6 +164,8 @@ def test_a_check_names_the_site_and_submits_nothing(admin: Visitor, site: Site) 
     page.get_by_role("button", name="Check").click()
     expect(page.get_by_label("Result").get_by_role("heading")).to_have_text("The job is valid.")
     expect(page.get_by_label("Result").locator("dt").first).to_have_text("lab")
+    page.get_by_label("Outputs").fill("results")
+    expect(page.get_by_label("Result")).not_to_contain_text("The job is valid.")
     assert job_count(site) == before
 
 
