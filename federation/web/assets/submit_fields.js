@@ -22,6 +22,7 @@ export function fillFields(form, options) {
     const value = options[field.dataset.key ?? field.id] ?? "";
     const kind = field.dataset.option;
     if (kind === "words") field.value = value.map(quoted).join(" ");
+    else if (kind === "list") field.value = value.map(quoted).join(", ");
     else if (kind === "variables") field.value = Object.entries(value).map(assignment).join("\n");
     else field.value = value;
     if (kind === "number") field.placeholder = "as before";
@@ -40,6 +41,7 @@ export function changedOptions(form) {
     const key = field.dataset.key ?? field.id;
     const kind = field.dataset.option;
     if (kind === "words") options[key] = words(text);
+    else if (kind === "list") options[key] = items(text);
     else if (kind === "variables") options[key] = changedVariables(before, text);
     else if (kind === "number") options[key] = text ? Number(text) : undefined;
     else options[key] = text;
@@ -52,6 +54,9 @@ export function changedOptions(form) {
  * @param {string} after
  */
 function changedVariables(before, after) {
+  if (/[,;]\s+\w+=/.test(after.replace(/"[^"]*"|'[^']*'/g, "x"))) {
+    throw new SyntaxError("Separate variables with spaces or lines only, and quote a value that ends with `,` or `;`.");
+  }
   const old = new Map(words(before).map(variable));
   const present = new Map(words(after).map(variable));
   const names = [...old.keys(), ...present.keys()].filter((name) => old.get(name) !== present.get(name));
@@ -69,9 +74,23 @@ function words(text) {
   return found.map((word) => word.replace(quotes, (part) => part.slice(1, -1)));
 }
 
+/**
+ * Splits a text at the commas and semicolons outside of quotes. A space may separate two items or
+ * belong to one, and a wrong guess would lose a job's results.
+ * @param {string} text
+ */
+function items(text) {
+  return (text.match(/(?:"[^"]*"|'[^']*'|[^,;])+/g) ?? []).flatMap((part) => {
+    const found = words(part);
+    if (found.length > 1) throw new SyntaxError(`Write \`${found.join(", ")}\`, or \`"${found.join(" ")}"\` for one name.`);
+    if (/^[^"']*\\/.test(part)) throw new SyntaxError(`Write \`${part.trim()}\` with \`/\` between its folders.`);
+    return found;
+  });
+}
+
 /** @param {string} word */
 function quoted(word) {
-  return /^[^\s"']+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`;
+  return /^[^\s"',;\\]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`;
 }
 
 /** @param {[string, string]} variable */

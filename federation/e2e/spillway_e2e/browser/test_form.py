@@ -97,6 +97,16 @@ def test_a_python_script_from_windows_imports_a_single_file(admin: Visitor, site
     assert output(site, submit(page)) == "7\n"
 
 
+def test_commas_separate_outputs_and_a_space_is_refused(admin: Visitor, site: Site) -> None:
+    page = open_form(admin)
+    page.get_by_label("Command or script").fill("true")
+    page.get_by_label("Outputs").fill("my results")
+    page.get_by_role("button", name="Submit").click()
+    expect(page.get_by_role("alert")).to_contain_text('Write my, results, or "my results"')
+    page.get_by_label("Outputs").fill('a.pt, b;"c, d",')
+    assert site.job(submit(page))["spec"]["outputs"] == ["a.pt", "b", "c, d"]
+
+
 def test_a_rerun_changes_only_the_edited_settings(admin: Visitor, site: Site, tmp_path: Path) -> None:
     (tmp_path / "input").write_text("kept\n")
     flags = ["--account=staff", "--nodes=2", "--gpus=2", "--retries=7", "--time=1h", f"--upload={tmp_path}"]
