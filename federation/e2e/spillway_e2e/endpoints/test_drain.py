@@ -9,7 +9,7 @@ from pathlib import Path
 
 from spillway_e2e.browser.sites import WebServer
 from spillway_e2e.endpoints.drain import LONG_GRACE, OpenRequest, await_first_end, await_stop, check_drain
-from spillway_e2e.endpoints.lab import SERVER, Address, EndpointTest
+from spillway_e2e.endpoints.lab import SERVER, Address, EndpointTest, address_of
 from spillway_e2e.harness import process_tree
 from spillway_e2e.sessions.lab import count_processes
 
@@ -53,6 +53,13 @@ class Drain(EndpointTest):
     def test_the_drain_of_a_node_waits_for_open_requests(self) -> None:
         self.addCleanup(self.home.run, "node", "resume", "b1")
         self.check_stop(lambda _: self.home.run("node", "drain", "b1", "--deadline=0s"), "--site=berlin")
+
+    def test_a_spent_budget_waits_for_open_requests(self) -> None:
+        quota = ["quota", "set", "thrifty"]
+        self.home.run(*quota, "--budget-hours=100", "--budget-period=once", "--budget-mode=stop")
+        job = self.start_replica(LONG_GRACE, "--account=thrifty", "--gpus=1")
+        address = address_of(self.home, job, self.name, "--account=thrifty")
+        check_drain(self.home, job, address, lambda: self.home.run(*quota, "--budget-hours=0.001"))
 
     def test_the_other_nodes_of_a_gang_wait_too(self) -> None:
         script = f'[ $RANK = 0 ] && exec "$@"; exec python3 -c "import signal; signal.pause()" worker-{self.name}'
