@@ -84,6 +84,7 @@ pub fn explain_wait(
     let mut sites = why(state, leader, now, job);
     let mut queue = queue_why(state, leader, leader.wall(), job);
     Redaction::new(state, &owner).why(&mut sites, &mut queue);
+    sites.retain(|site| queue.iter().all(|it| it.constraint != site.constraint));
     let of_sites = sites.iter().map(|it| format!("{}: {}", it.site, it.constraint));
     let constraints = queue.into_iter().map(|it| it.constraint).chain(of_sites);
     for constraint in constraints.take(CONSTRAINTS_MAX) {

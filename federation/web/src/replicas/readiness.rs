@@ -63,5 +63,6 @@ fn label_of(job: &JobView) -> Option<EndpointLabel> {
 }
 
 fn describe(job: &JobView) -> String {
-    format!("{} is {}", name(job), state_text(job))
+    let separator = if job.reason.is_empty() { "" } else { ": " };
+    format!("{} is {}{separator}{}", name(job), state_text(job), job.reason)
 }
