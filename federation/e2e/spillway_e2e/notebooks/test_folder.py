@@ -131,3 +131,17 @@ def test_the_folder_belongs_to_its_user(notebook: Notebook, home: Site, tmp_path
     assert add_user(home, notebook.user_name, *flags).items("notebook", "ls") == []
     home.run(*removal)
     assert colleague.saved() == {"other"}
+
+
+def test_a_spent_budget_and_a_killed_agent_lose_nothing(notebook: Notebook, home: Site) -> None:
+    job = notebook.start("--site=berlin")
+    notebook.shell("touch over-budget")
+    home.run("quota", "set", notebook.account, "--budget-hours=0", "--budget-mode=hard")
+    notebook.await_state("queued")
+    home.run("quota", "set", notebook.account, "--no-budget")
+    notebook.shell("mv over-budget without-agent")
+    home.nodes[0].stop()
+    home.run("job", "cancel", job)
+    home.nodes[0].start()
+    notebook.await_state("stopped")
+    assert notebook.saved() == {"without-agent"}
