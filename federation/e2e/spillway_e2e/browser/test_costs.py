@@ -81,6 +81,20 @@ def test_the_first_screen_has_an_old_running_job_and_the_budget(visitor: Visitor
     expect(page.locator("#running-jobs")).to_be_hidden()
 
 
+def test_the_first_screen_says_how_a_retried_server_has_ended(visitor: Visitor, cloud: Cloud) -> None:
+    page = cloud.sign_in(visitor, "loop")
+    gate = cloud.home.directory / "gate"
+    script = f"until [ -e {gate} ]; do sleep 0.1; done; exit 127"
+    job = run_job(cloud.home, "crashes", script, "--account=loop", "--no-spill", "--expose=chat")
+    wait_for_state(cloud.home, job, "running")
+    # The job stays queued after its first attempt.
+    cloud.home.run("quota", "set", "loop", "--max=0")
+    gate.touch()
+    expect(page.locator("#own-jobs")).to_contain_text("attempt 1: exited with 127")
+    expect(visitor.visit(f"/jobs/{job}").locator("#address a")).to_contain_text("chat--loop.localhost")
+    cloud.home.run("job", "cancel", job)
+
+
 def test_the_plots_of_a_spilled_job_outlast_it_and_the_leader(visitor: Visitor, cloud: Cloud) -> None:
     home = cloud.home
     cloud.sign_in(visitor, "acme")

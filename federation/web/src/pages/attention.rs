@@ -7,7 +7,7 @@ use specs::job::files::size_text;
 use specs::unit::Timestamp;
 use specs::wire::client::{GpuFitness, GpuView, JobView, PeerOverview, SiteOverview, StoreView};
 
-use crate::widgets::job_table::waiting_since;
+use crate::widgets::job_table::{last_outcome, waiting_since};
 use crate::widgets::prose::{Prose, prose};
 use crate::widgets::state::{Badge, badge, gpu_badge, node_badge};
 use crate::widgets::text::{counted, duration};
@@ -121,8 +121,8 @@ impl AttentionList {
     }
 
     pub(super) fn add_longest_wait(&mut self, view: &JobView, now: Timestamp) {
-        let reason =
-            format!("has waited {}, the longest", duration(now.since(waiting_since(view))));
+        let waited = duration(now.since(waiting_since(view)));
+        let reason = format!("has waited {waited}, the longest{}", last_outcome(view));
         self.add(badge("queued", "queued"), job::name(view), format!("/jobs/{}", view.id), &reason);
     }
 }

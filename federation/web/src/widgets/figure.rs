@@ -2,9 +2,11 @@
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use federation_client::documents::usage::{BudgetDocument, six_decimals};
 use specs::usage::Budget;
 
 use super::bar::Bar;
+use super::text::{euros, hours};
 
 #[derive(Template)]
 #[template(path = "widgets/figure.html")]
@@ -28,7 +30,9 @@ impl Figure {
     }
 
     pub(crate) fn of_budget(account: &str, budget: &Budget) -> Self {
-        let value = if budget.is_spent() { "Spent".into() } else { budget.left_text() + " left" };
+        let percent = budget.used_percent();
+        let value =
+            if budget.is_spent() { "Spent".into() } else { format!("{percent}\u{a0}% used") };
         let effect = match (budget.is_spent(), budget.is_hard) {
             (false, false) => "When it is spent, no further job starts.",
             (false, true) => "When it is spent, running jobs are stopped.",
@@ -36,8 +40,20 @@ impl Figure {
             (true, true) => "Jobs are stopped, and none starts. An operator can raise it.",
         };
         let figure = Self::new(format!("Budget of {account}"), value)
-            .with_note(format!("Used: {} of {}.", budget.used_text(), budget.limits_text()))
+            .with_note(format!("Left: {} of {}.", left_text(budget), budget.limits_text()))
             .with_note(effect);
         Self { bar: Some(Bar::of_budget(budget)), ..figure }
     }
+}
+
+fn left_text(budget: &Budget) -> String {
+    let it = BudgetDocument::from(budget);
+    let time =
+        it.hours.map(|limit| hours(rest(limit + it.credit_hours, it.used_hours)) + " GPU-hours");
+    let money = it.eur.map(|limit| euros(Some(rest(limit + it.credit_eur, it.used_eur))));
+    Vec::from_iter(time.into_iter().chain(money)).join(" and ")
+}
+
+fn rest(limit: f64, used: f64) -> f64 {
+    six_decimals((limit - used).max(0.0))
 }

@@ -74,9 +74,18 @@ pub(crate) fn waiting_since(job: &JobView) -> Timestamp {
     job.attempts.last().map(|attempt| attempt.ended_at).unwrap_or_default().max(job.submitted_at)
 }
 
+/// For a queued job: `; attempt 5: exited with 127`. Without it, a job that fails again and again
+/// would seem only to wait.
+pub(crate) fn last_outcome(job: &JobView) -> String {
+    let ended = job.attempts.last().filter(|attempt| !attempt.outcome.is_empty());
+    ended.map(|it| format!("; attempt {}: {}", it.epoch, it.outcome)).unwrap_or_default()
+}
+
 fn time_text(job: &JobView, now: Timestamp) -> String {
     match job_group(job) {
-        JobGroup::Queued => format!("has waited {}", duration(now.since(waiting_since(job)))),
+        JobGroup::Queued => {
+            format!("has waited {}{}", duration(now.since(waiting_since(job))), last_outcome(job))
+        }
         JobGroup::Running if job.started_at == Timestamp::ZERO => String::new(),
         JobGroup::Running => format!("for {}", duration(now.since(job.started_at))),
         JobGroup::Finished | JobGroup::Failed | JobGroup::Cancelled => {
