@@ -47,9 +47,11 @@ class ExposedJobs(EndpointTest):
         self.home.wait_until("the home knows", lambda: self.home.job(witness)["session_obstacle"])
         job = self.expose("--site=giga")
         address = self.address(job)
-        self.await_reason(address, "giga refuses sessions for guests")
+        reason = "giga refuses sessions for guests"
+        self.home.wait_until(reason, lambda: reason in self.home.run("job", "why", job, "-o", "json"))
+        self.await_reason(address, "the job is queued")
         self.assertEqual(self.home.job(job)["epoch"], 0)
-        self.assertNotIn(b"giga", Address(address.url).fetch().body)
+        self.assertNotIn(b"giga", address.fetch().body)
         self.host.run("site", "set", "--guest-sessions=allow")
         self.await_attempt(job, 1, address)
 

@@ -50,6 +50,10 @@ impl ReplicaFilter for Visitor {
     fn admits(&self, _: JobId, submitter: Option<&UserId>) -> bool {
         self.may_enter(submitter)
     }
+
+    fn sees_reasons(&self) -> bool {
+        self.is_signed_in()
+    }
 }
 
 impl Gateway {

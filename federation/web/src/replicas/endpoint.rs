@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use specs::fault::FaultCode;
 use specs::id::{EndpointLabel, Epoch, JobId, UserId};
 use specs::unit::{Instant, Millis};
-use specs::wire::endpoint::EndpointReplicas;
+use specs::wire::endpoint::{AbsenceKind, EndpointReplicas};
 use tokio::sync::Notify;
 
 use super::replica::{Replica, ReplicaSlot};
@@ -28,6 +28,9 @@ const NO_JOB: &str = "no job of yours has this address; a key reaches the jobs o
 /// Selects the jobs that a request may reach, or learn about.
 pub(crate) trait ReplicaFilter: Sync {
     fn admits(&self, job: JobId, submitter: Option<&UserId>) -> bool;
+
+    /// False if it learns only the state of a job. The reason may name nodes, peers and budgets.
+    fn sees_reasons(&self) -> bool;
 }
 
 pub(super) struct ServedEndpoint {
@@ -202,7 +205,15 @@ impl EndpointState {
         let stopping = replicas.iter().find(|it| filter.admits(it.job, it.submitter.as_ref()));
         let absent = absences.iter().find(|it| filter.admits(it.job, it.submitter.as_ref()));
         match (absent, stopping) {
-            (Some(absent), _) => absent.message.clone(),
+            (Some(absent), _) if filter.sees_reasons() => absent.message.clone(),
+            (Some(absent), _) => {
+                let verb = if absent.kind == AbsenceKind::Ended { "has" } else { "is" };
+                format!(
+                    "the job {verb} {}; see `federation job why {}`",
+                    absent.kind.as_str(),
+                    absent.job
+                )
+            }
             (None, Some(replica)) => format!("{} is stopping", replica.job),
             (None, None) => NO_JOB.into(),
         }

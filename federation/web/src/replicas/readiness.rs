@@ -25,6 +25,10 @@ impl ReplicaFilter for JobId {
     fn admits(&self, job: JobId, _: Option<&UserId>) -> bool {
         *self == job
     }
+
+    fn sees_reasons(&self) -> bool {
+        true
+    }
 }
 
 impl JobReadiness {

@@ -61,6 +61,11 @@ impl Visitor {
         holder.enters_all || submitter == Some(&holder.user)
     }
 
+    /// False for the holder of a key, who need not be a user of the site.
+    pub(crate) fn is_signed_in(&self) -> bool {
+        matches!(self.kind, CredentialKind::Pass)
+    }
+
     /// Completes when the visitor's key or pass is no longer valid.
     pub(crate) fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut validity = self.credential.validity.clone();
