@@ -136,7 +136,7 @@ def test_the_folder_belongs_to_its_user(notebook: Notebook, home: Site, tmp_path
 def test_a_spent_budget_and_a_killed_agent_lose_nothing(notebook: Notebook, home: Site) -> None:
     job = notebook.start("--site=berlin")
     notebook.shell("touch over-budget")
-    home.run("quota", "set", notebook.account, "--budget-hours=0", "--budget-mode=hard")
+    home.run("quota", "set", notebook.account, "--budget-hours=0", "--budget-mode=stop")
     notebook.await_state("queued")
     home.run("quota", "set", notebook.account, "--no-budget")
     notebook.shell("mv over-budget without-agent")

@@ -1,13 +1,16 @@
 //! The environment, directory and sandbox of a task. Remote commands and sessions share them.
 
 use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::{CString, OsStr, OsString};
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::attempt::isolation::entry::SandboxEntry;
+use specs::job::notebook::NOTEBOOK_FOLDER;
+
+use crate::attempt::isolation::entry::{SandboxEntry, start_in};
 use crate::attempt::process_table;
 
 pub(crate) const SHELL_DEFAULT: &str = "/bin/sh";
@@ -20,6 +23,7 @@ pub(crate) struct TaskContext {
     pub(crate) env: BTreeMap<OsString, OsString>,
     pub(crate) workdir: PathBuf,
     pub(crate) sandbox: Option<Arc<SandboxEntry>>,
+    pub(crate) is_notebook: bool,
 }
 
 impl TaskContext {
@@ -31,6 +35,18 @@ impl TaskContext {
             None => command.current_dir(&self.workdir),
         };
         command
+    }
+
+    /// Moves a session's command into a notebook's folder, so that the files it writes are saved.
+    pub(crate) fn enter_notebook(&self, command: &mut Command) {
+        let work = self.env.get(OsStr::new("SPILLWAY_ATTEMPT_DIR")).filter(|_| self.is_notebook);
+        let Some(work) = work.map(Path::new) else { return };
+        let folder = work.join(NOTEBOOK_FOLDER);
+        let Ok(path) = CString::new(folder.as_os_str().as_bytes()) else { return };
+        start_in(command.env("HOME", &folder).env("PWD", &folder), path);
+        if !self.env.contains_key(OsStr::new("XDG_CACHE_HOME")) {
+            command.env("XDG_CACHE_HOME", work.join(".cache"));
+        }
     }
 
     /// Runs `work` on the calling thread, so that its sockets are in the task's network.

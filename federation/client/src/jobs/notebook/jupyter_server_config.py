@@ -50,8 +50,10 @@ def last_activity(server: Any) -> float:
     if runs_cell(server) or runs_command(server) or has_busy_gpu():
         return time.time()
     moments = [server.kernel_manager.last_kernel_activity, server.web_app.settings.get("terminal_last_activity")]
-    saved = ANNOUNCEMENT.stat().st_mtime if ANNOUNCEMENT.exists() else 0.0
-    return max([saved] + [float(moment.timestamp()) for moment in moments if moment])
+    # JupyterLab writes its workspace when the user opens or arranges something.
+    files = [ANNOUNCEMENT, *Path.home().glob(".jupyter/lab/workspaces/*")]
+    saves = [file.stat().st_mtime for file in files if file.exists()]
+    return max(saves + [float(moment.timestamp()) for moment in moments if moment])
 
 
 def stop_when_idle(server: Any) -> None:

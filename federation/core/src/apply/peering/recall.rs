@@ -272,6 +272,7 @@ pub(crate) fn name_cause(state: &State, lease: &Lease, outcome: &mut Outcome) {
     let remark = if has_remark { format!("; {}", outcome.detail) } else { String::new() };
     let recalled_at = state.recalls.get(&lease.id).and_then(|recall| recall.stopped_at);
     let saved = match recalled_at.map(|at| at.since(outcome.saved_at).0 / 1_000) {
+        _ if lease.spec.is_notebook() => "its folder is saved at each stop".into(),
         _ if outcome.saved_at == Timestamp(0) => "it had reported no checkpoint".into(),
         None | Some(0) => "its last checkpoint is from the recall".into(),
         Some(seconds) => format!("its last checkpoint is from {seconds} s before"),

@@ -219,6 +219,19 @@ pub(crate) fn inherit_files(command: &mut Command, files: Vec<File>) {
     }
 }
 
+/// Starts the command in a folder of the job, which it creates if necessary. After a failure it
+/// starts where the tasks do. To be called after [`SandboxEntry::confine`].
+pub(crate) fn start_in(command: &mut Command, folder: CString) {
+    // SAFETY: the hook makes only system calls.
+    unsafe {
+        command.pre_exec(move || {
+            let _ = rustix::fs::mkdir(&*folder, Mode::from_raw_mode(0o755));
+            let _ = chdir(&*folder);
+            Ok(())
+        });
+    }
+}
+
 /// Makes the command lead a Unix session. If its input is a terminal, that controls the session.
 pub(crate) fn lead_session(command: &mut Command) -> &mut Command {
     // SAFETY: `begin_session` makes only system calls.

@@ -241,7 +241,9 @@ impl TaskSetup {
         pod_variables::complete(environment, &mut env, &mut command, &mut worker_setup)?;
         mpi_launcher::complete(environment, &mut env, &mut command, &worker_setup)?;
         let sandbox = environment.sandbox.map(Sandbox::entry);
-        let context = Arc::new(TaskContext { env, workdir: workdir.to_owned(), sandbox });
+        let is_notebook = environment.assignment.launch.spec.is_notebook();
+        let context =
+            Arc::new(TaskContext { env, workdir: workdir.to_owned(), sandbox, is_notebook });
         Ok(Self { command, context })
     }
 }

@@ -87,6 +87,7 @@ impl CommandLauncher {
         let streams = StandardStreams::pipes().map_err(unstarted)?;
         let started = streams.start(CommandRole::Other, |streams, exit| {
             let mut command = own_program::command(task)?;
+            task.enter_notebook(&mut command);
             self.attach(command.arg("sftp"), streams)?;
             let child = self.children.spawn(&mut command, exit.clone())?;
             Ok(Some(self.add_leader(child.id().cast_signed())))
@@ -151,6 +152,7 @@ impl CommandLauncher {
         streams: &[OwnedFd; 3],
     ) -> io::Result<Command> {
         let mut command = task.command(program);
+        task.enter_notebook(&mut command);
         command.args(request.arguments.iter().skip(1).map(|word| OsStr::from_bytes(&word.0)));
         if let Some(line) = &request.shell_line {
             command.arg("-c").arg(OsStr::from_bytes(&line.0));
