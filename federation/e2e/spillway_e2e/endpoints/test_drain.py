@@ -3,7 +3,7 @@
 import os
 import socket
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
 
@@ -128,10 +128,20 @@ class Drain(EndpointTest):
         self.assertNotIn(secret, address.fetch().body)
         self.assertTrue(address.fetch().json()["has_secret"])
 
+    def take_port_of_job(self, listener: socket.socket) -> str:
+        """Other sites on this machine assign the same ports, so it may need several jobs."""
+        while True:
+            job = self.start_job("echo port $MASTER_PORT; sleep 1000", f"--expose={self.name}", "--network=host")
+            port = int(self.await_log(job, r"port (\d+)"))
+            with suppress(OSError):
+                listener.bind(("127.0.0.1", port))
+                return job
+            self.cancel(job)
+
     def test_another_program_on_the_port_gets_no_connection(self) -> None:
-        job = self.start_job("echo port $MASTER_PORT; sleep 1000", f"--expose={self.name}", "--network=host")
-        port = int(self.await_log(job, r"port (\d+)"))
-        with closing(socket.create_server(("127.0.0.1", port))) as listener:
+        with socket.socket() as listener:
+            job = self.take_port_of_job(listener)
+            listener.listen()
             self.assertEqual(self.address(job).fetch().status, 503)
             listener.setblocking(False)
             self.assertRaises(BlockingIOError, listener.accept)
