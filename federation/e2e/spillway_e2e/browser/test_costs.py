@@ -14,6 +14,7 @@ from spillway_e2e.browser.sites import (
     ENDLESS,
     WebServer,
     add_node,
+    add_store,
     add_user,
     controllers_killed,
     run_job,
@@ -46,6 +47,7 @@ class Cloud:
 def cloud() -> Iterator[Cloud]:
     """Only the peer's GPU reports its load."""
     with running_site("berlin", controllers=3) as home, running_site("giga", "--lend=all=1") as peer:
+        add_store(home)
         add_node(home, "b1")
         subprocess.run(["gpu-agent", "emulator", peer.directory / "lib"], check=True, capture_output=True)
         peer.add_emulated_node("g1", "utilization = 70\nused_mib = 40960\n")
@@ -91,8 +93,18 @@ def test_the_first_screen_says_how_a_retried_server_has_ended(visitor: Visitor, 
     cloud.home.run("quota", "set", "loop", "--max=0")
     gate.touch()
     expect(page.locator("#own-jobs")).to_contain_text("attempt 1: exited with 127")
+    expect(visitor.visit("/endpoints").locator("main")).to_contain_text("attempt 1: exited with 127")
     expect(visitor.visit(f"/jobs/{job}").locator("#address a")).to_contain_text("chat--loop.localhost")
     cloud.home.run("job", "cancel", job)
+
+
+def test_the_first_screen_names_full_storage(visitor: Visitor, cloud: Cloud) -> None:
+    page = cloud.sign_in(visitor, "hoard")
+    script = "head -c 2M /dev/urandom >out"
+    run_job(cloud.home, "writes", script, "--account=hoard", "--no-spill", "--outputs=out", "--wait")
+    expect(page.locator("#own-accounts")).to_contain_text("MiB")
+    cloud.home.run("quota", "set", "hoard", "--storage=1Mi")
+    expect(page.locator(".attention")).to_contain_text("storage of hoard")
 
 
 def test_the_plots_of_a_spilled_job_outlast_it_and_the_leader(visitor: Visitor, cloud: Cloud) -> None:

@@ -5,12 +5,14 @@ use askama::filters::HtmlSafe;
 use federation_client::documents::{CellStyle, gpu, job, site};
 use specs::job::files::size_text;
 use specs::unit::Timestamp;
-use specs::wire::client::{GpuFitness, GpuView, JobView, PeerOverview, SiteOverview, StoreView};
+use specs::wire::client::{
+    GpuFitness, GpuView, JobView, PeerOverview, QuotaView, SiteOverview, StoreView,
+};
 
 use crate::widgets::job_table::{last_outcome, waiting_since};
 use crate::widgets::prose::{Prose, prose};
 use crate::widgets::state::{Badge, badge, gpu_badge, node_badge};
-use crate::widgets::text::{counted, duration};
+use crate::widgets::text::{counted, duration, link};
 
 #[derive(Template, Default)]
 #[template(path = "widgets/attention.html")]
@@ -118,6 +120,24 @@ impl AttentionList {
                 format!("{} used, little is free or evictable", size_text(view.used_bytes));
             self.add(badge("faulty", "full"), name, String::new(), &reason);
         }
+    }
+
+    /// Adds an account whose storage is more than nine tenths full.
+    pub(super) fn add_storage(&mut self, view: &QuotaView) {
+        let stored = view.stored_bytes;
+        let Some(max) = view.storage_max_bytes.filter(|max| stored > max - max / 10) else {
+            return;
+        };
+        let state =
+            if stored >= max { badge("faulty", "full") } else { badge("testing", "almost full") };
+        let reason = format!(
+            "{} of {} used. Files that do not fit are not saved; delete some, or ask an operator \
+             for more space",
+            size_text(stored),
+            size_text(max)
+        );
+        let page = link("/accounts", &[("account", view.account.as_str())]);
+        self.add(state, format!("storage of {}", view.account), page, &reason);
     }
 
     pub(super) fn add_longest_wait(&mut self, view: &JobView, now: Timestamp) {

@@ -3,6 +3,7 @@
 use askama::Template;
 use federation_client::display::texts;
 use federation_client::endpoint_keys;
+use federation_client::jobs::show::select;
 use specs::wire::client::{Empty, EndpointKeyView};
 use specs::wire::endpoint::EndpointView;
 use specs::wire::method::{Method, rpc};
@@ -10,10 +11,13 @@ use specs::wire::method::{Method, rpc};
 use super::request::{PageAnswer, PageRequest, screen};
 use crate::error::ApiResult;
 use crate::widgets::action::Action;
+use crate::widgets::job_table::last_outcome;
 use crate::widgets::state::{Badge, badge};
 use crate::widgets::text::{Moment, moment};
 
 const ROWS_MAX: usize = 200;
+/// Most endpoints whose newest job is looked up.
+const OUTCOMES_MAX: usize = 8;
 
 #[derive(Template)]
 #[template(path = "endpoints.html")]
@@ -30,6 +34,8 @@ struct EndpointsPage {
 struct EndpointRow {
     view: EndpointView,
     sites: String,
+    /// How the last attempt of its newest job has ended, if that job is pending.
+    outcome: String,
 }
 
 struct EndpointKeyRow {
@@ -45,7 +51,7 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     views.retain(|view| account.as_ref().is_none_or(|it| view.endpoint.account.is_within(it)));
     let keys = endpoint_keys::list(request.client(), None, account).await?.keys;
     let first = views.iter().map(|view| &view.endpoint).find(|endpoint| endpoint.user.is_none());
-    let page = EndpointsPage {
+    let mut page = EndpointsPage {
         name: first.map(|endpoint| endpoint.name.to_string()).unwrap_or_default(),
         account: first.map(|endpoint| endpoint.account.to_string()).unwrap_or_default(),
         omitted: views.len().saturating_sub(ROWS_MAX) + keys.len().saturating_sub(ROWS_MAX),
@@ -53,6 +59,12 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
         keys: keys.into_iter().take(ROWS_MAX).map(key_row).collect(),
         may_add: request.may_call(Method::EndpointKeyAdd),
     };
+    let pending = Vec::from_iter(page.endpoints.iter_mut().filter(|row| row.view.pending > 0));
+    for row in pending.into_iter().take(OUTCOMES_MAX) {
+        let id = row.view.newest_job.to_string();
+        let found = select(request.client(), &id).await.unwrap_or_default();
+        row.outcome = found.iter().filter(|it| !it.state.is_terminal()).map(last_outcome).collect();
+    }
     screen("Endpoints", &page)
 }
 
@@ -61,7 +73,7 @@ fn endpoint_row(request: &PageRequest, mut view: EndpointView) -> EndpointRow {
     if let Some(domain) = &request.server.apps_domain {
         view.url = domain.origin(view.endpoint.label().as_str());
     }
-    EndpointRow { sites: texts(&view.sites).join(", "), view }
+    EndpointRow { sites: texts(&view.sites).join(", "), outcome: String::new(), view }
 }
 
 fn key_row(key: EndpointKeyView) -> EndpointKeyRow {

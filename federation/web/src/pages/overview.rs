@@ -8,6 +8,7 @@ use specs::wire::client::{
 };
 use specs::wire::method::rpc;
 
+use super::accounts;
 use super::attention::{AttentionList, peer_badge};
 use super::own_accounts::OwnAccounts;
 use super::request::{PageAnswer, PageRequest, screen};
@@ -85,7 +86,9 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     jobs.longest_wait.iter().for_each(|job| attention.add_longest_wait(job, now));
     let mut own = None;
     if is_tenant {
-        own = Some(Box::pin(OwnAccounts::read(request, jobs)).await?);
+        let views = accounts::read(request).await?;
+        views.iter().for_each(|view| attention.add_storage(view));
+        own = Some(Box::pin(OwnAccounts::read(request, jobs, views)).await?);
     }
     let name = request.server.site.as_str();
     let page = OverviewPage {

@@ -9,7 +9,7 @@ use specs::usage::TimeSpan;
 use specs::wire::client::{JobGroup, JobOverview, JobOverviewQuery, QuotaView, UsageView};
 use specs::wire::method::{Method, rpc};
 
-use super::accounts::{self, AccountTable};
+use super::accounts::AccountTable;
 use super::request::PageRequest;
 use super::{jobs, usage_sums};
 use crate::error::ApiResult;
@@ -39,6 +39,7 @@ impl OwnAccounts {
     pub(super) async fn read(
         request: &mut PageRequest,
         mut newest: JobOverview,
+        views: Vec<QuotaView>,
     ) -> ApiResult<Self> {
         let query = JobOverviewQuery {
             group: Some(JobGroup::Running),
@@ -47,7 +48,6 @@ impl OwnAccounts {
         };
         let running = request.client().call(rpc::JobOverview, &query).await?;
         newest.rows.retain(|row| running.rows.iter().all(|it| it.position != row.position));
-        let views = accounts::read(request).await?;
         let query = unfiltered(TimeSpan::month_of(request.now), UsageView::ByAccount);
         let sums = usage_sums::read(request, query).await;
         let mut figures = vec![usage_sums::cost_figure("Cost this month", &sums)];

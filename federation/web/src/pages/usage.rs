@@ -15,7 +15,7 @@ use super::usage_sums;
 use crate::api::usage::month;
 use crate::error::{ApiError, ApiResult};
 use crate::widgets::figure::Figure;
-use crate::widgets::text::{amount, euros, hours, link};
+use crate::widgets::text::{Moment, amount, euros, hours, link, moment};
 
 /// The first is the default.
 const VIEWS: [UsageView; 3] = [UsageView::ByJob, UsageView::ByUser, UsageView::ByAccount];
@@ -54,6 +54,8 @@ struct UsageLink {
 struct UsageLine {
     name: String,
     link: Option<String>,
+    /// Tells jobs of the same name apart.
+    until: Moment,
     cost: String,
     hours: String,
     utilization: String,
@@ -150,6 +152,7 @@ impl UsageChoice {
         UsageLine {
             name: row_name(row),
             link: self.row_link(&row.name),
+            until: moment(row.until),
             cost: euros(usage_sums::due(row)),
             hours: hours(usage.gpu_hours),
             utilization: usage
