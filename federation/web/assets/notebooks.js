@@ -16,9 +16,28 @@ export function start(form) {
     if (!(target instanceof HTMLElement && target.dataset.notebook)) return;
     find(form, "#start-name", HTMLInputElement).value = target.dataset.notebook;
     find(form, "#start-account", HTMLInputElement).value = target.dataset.account ?? "";
-    form.requestSubmit();
+    fill(form, JSON.parse(target.dataset.fields || "{}"));
   });
   document.addEventListener("spillway:updated", () => openIfReady(form));
+  // Before this script runs, a click would send the form to the page itself.
+  find(form, "button.primary", HTMLButtonElement).disabled = false;
+}
+
+/**
+ * Shows the resources of an earlier start, for the user to confirm.
+ * @param {HTMLFormElement} form
+ * @param {Record<string, unknown>} values
+ */
+function fill(form, values) {
+  for (const [name, value] of Object.entries(values)) {
+    const field = form.elements.namedItem(name);
+    const text = String([value].flat()[0] ?? "");
+    if (field instanceof HTMLInputElement) field.value = text;
+    if (field instanceof HTMLSelectElement && [...field.options].some((it) => it.value === text)) field.value = text;
+  }
+  find(form, "details", HTMLDetailsElement).open = true;
+  find(form, "[data-result]", HTMLElement).replaceChildren(create("p", "", "Check these values, then start it."));
+  find(form, "button.primary", HTMLButtonElement).focus();
 }
 
 /** @param {HTMLFormElement} form */

@@ -45,7 +45,7 @@ class Notebook:
     def shell(self, script: str) -> str:
         """Runs in the folder."""
         self.await_state("running")
-        return self.user.run("job", "exec", self.view()["job"], "--", "sh", "-ec", f"cd notebook; {script}")
+        return self.user.run("job", "exec", self.view()["job"], "--", "sh", "-ec", script)
 
     def request(self, method: str, path: str, body: str = "") -> None:
         """The job may end before the answer."""

@@ -85,8 +85,12 @@ def test_a_spilled_notebook_returns_after_a_recall(
 def test_the_page_says_that_jupyterlab_is_missing(signed_in: Visitor, home: Site) -> None:
     home.run("notebook", "set", "--command=/missing/jupyter-lab")
     page = signed_in.visit("/notebooks")
+    page.get_by_label("GPUs").fill("3")
     page.get_by_role("button", name="Start and open").click()
     page.get_by_text("JupyterLab is missing").wait_for()
+    page.get_by_label("GPUs").fill("1")
+    page.get_by_role("button", name="Start again").click()
+    assert page.get_by_label("GPUs").input_value() == "3"
     page.emulate_media(color_scheme="dark")
     page.set_viewport_size(PHONE)
     screenshot(page, "missing")

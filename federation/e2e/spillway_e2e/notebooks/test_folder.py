@@ -9,7 +9,7 @@ from spillway_e2e.endpoints.lab import add_user
 from spillway_e2e.harness import Site
 from spillway_e2e.notebooks.lab import Notebook
 
-KILL_SERVER = "pid=$(basename .jupyter-server/jpserver-*.json .json); kill -9 ${pid#*-}"
+KILL_SERVER = "pid=$(basename ../.jupyter-server/jpserver-*.json .json); kill -9 ${pid#*-}"
 
 
 def test_each_kind_of_stop_saves_new_and_deleted_files(notebook: Notebook) -> None:
@@ -39,7 +39,7 @@ def test_each_kind_of_stop_saves_new_and_deleted_files(notebook: Notebook) -> No
 def test_a_running_notebook_saves_while_a_file_keeps_changing(notebook: Notebook, home: Site) -> None:
     home.run("notebook", "set", "--command=sh -c 'while sleep 0.02; do date >changing; done'")
     job = notebook.submit()
-    home.wait_until("the notebook has started", lambda: home.call("job", "exec", job, "--", "ls", "notebook").stdout)
+    home.wait_until("the notebook has started", lambda: home.call("job", "exec", job, "--", "ls").stdout)
     notebook.shell("touch written")
     home.wait_until("the folder is saved", lambda: notebook.saved() == {"changing", "written"}, pause=2)
 

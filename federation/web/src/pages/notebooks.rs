@@ -2,8 +2,10 @@
 
 use askama::Template;
 use federation_client::display::files_text;
+use federation_client::documents::job_file::{EnvValues, as_file};
 use federation_client::documents::notebook::state_word;
 use federation_client::jobs::notebook;
+use serde_json::json;
 use specs::job::files::size_text;
 use specs::unit::Millis;
 use specs::wire::client::{JobSelector, JobState, JobWhy};
@@ -40,6 +42,8 @@ struct NotebookCard {
     /// Why it waits, or has failed.
     reasons: Vec<String>,
     stderr: String,
+    /// The form's values for its last start, as JSON; empty if they are unknown.
+    fields: String,
     action: Option<Action>,
 }
 
@@ -90,6 +94,7 @@ fn card(request: &PageRequest, view: NotebookView) -> NotebookCard {
         size: size.unwrap_or_default(),
         reasons: Vec::new(),
         stderr: String::new(),
+        fields: String::new(),
         action: action.filter(|_| request.may_call(Method::NotebookRemove)),
         view,
     }
@@ -97,6 +102,16 @@ fn card(request: &PageRequest, view: NotebookView) -> NotebookCard {
 
 impl NotebookCard {
     fn explain(&mut self, why: JobWhy) {
+        let file = as_file(&why.job.spec, EnvValues::Hidden);
+        let spec = &file["spec"];
+        let fields = json!({
+            "gpus": spec["resources"]["gpus"]["count"],
+            "model": spec["resources"]["gpus"]["model"],
+            "memory": spec["resources"]["memory"],
+            "time": spec["time"]["limit"],
+            "image": spec["run"]["image"],
+        });
+        self.fields = fields.to_string();
         if why.job.state == JobState::Queued {
             self.reasons.extend(why.queue.into_iter().map(|it| it.constraint));
             self.reasons

@@ -4,6 +4,7 @@ Jupyter's own limit counts the polling of an open tab as activity, and does not 
 """
 
 import os
+import shutil
 import signal
 import subprocess
 import threading
@@ -81,6 +82,8 @@ def configure(config: Any) -> None:
     config.ServerApp.allow_remote_access = True
     config.ServerApp.trust_xheaders = True
     config.IdentityProvider.token = os.environ["SPILLWAY_ENDPOINT_SECRET"]
+    # A login shell would reset PATH, and so use another Python than the kernels.
+    config.ServerApp.terminado_settings = {"shell_command": [shutil.which("bash") or "sh"]}
     config.LabApp.news_url = None
     config.LabApp.check_for_updates_class = "jupyterlab.NeverCheckForUpdate"
     # The trash would be saved with the folder.
