@@ -10,7 +10,7 @@ use specs::job::JobSpec;
 use specs::job::expose::ExposeSpec;
 use specs::job::files::Folder;
 use specs::job::notebook::NOTEBOOK_FOLDER;
-use specs::unit::Timestamp;
+use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::JobState;
 use specs::wire::notebook::NotebookRemoval;
@@ -57,6 +57,14 @@ fn stop(site: &mut Site, job: u128) {
     send_end(site, job);
 }
 
+/// Lets the leader end the waits that are over, and place their jobs.
+fn plan(site: &mut Site) {
+    for _ in 0..3 {
+        site.advance(Millis(300));
+        site.poll();
+    }
+}
+
 fn cancel(site: &mut Site, job: u128) {
     site.apply(Command::CancelJobs(CancelJobs { jobs: vec![JobId(job)], at: site.wall() }));
 }
@@ -82,14 +90,12 @@ fn a_second_start_is_refused_until_a_cancel_and_then_waits_for_the_last_save() {
     assert!(matches!(site.submit(2, notebook()), Reply::Jobs { .. }));
     site.poll();
     site.finish(1);
-    site.poll();
-    site.poll();
+    plan(&mut site);
     assert_eq!(site.state_of(2), JobState::Queued);
     assert_ne!(archive(&mut site, 1), Reply::Done);
     let last = save(&mut site, 1, 7);
     send_end(&mut site, 1);
-    site.poll();
-    site.poll();
+    plan(&mut site);
     assert_eq!(restored(&site), [last]);
 }
 
