@@ -11,11 +11,10 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, UserId};
-use specs::job::files::Folder;
+use specs::job::files::{Folder, FolderId};
 use specs::job::packed::PackedSpec;
 use specs::wire::client::UserRole;
 
-use super::parts::folder_of;
 use crate::rules::access::Principal;
 use crate::state::charge::account_of;
 use crate::state::files::{NotebookKey, NotebookStart};
@@ -43,7 +42,11 @@ impl NotebookJob<'_> {
     }
 
     pub(crate) fn last_save(&self, state: &State) -> Option<Folder> {
-        folder_of(state, self.id, self.record, self.record.checkpoints.last()?.parts.first()?)
+        let digest = self.record.checkpoints.last()?.parts.first()?.digest?;
+        let account = self.record.account.clone();
+        let id = FolderId { home: state.own()?.clone(), account, job: Some(self.id), digest };
+        let stored = state.folders.get(&id)?;
+        Some(Folder { id, bytes: stored.bytes, files: stored.files })
     }
 }
 
