@@ -178,6 +178,9 @@ pub(super) fn read_changed(
         ApiError::invalid(format!("the script does not fit the job's other settings: {error}"))
             .with_hint("submit it as a new job")
     })?;
+    file.spec
+        .priority
+        .take_if(|it| earlier.is_priority_default && *it == u64::from(earlier.priority));
     if !changed.is_empty() {
         ResourceOverrides::default().apply(&mut file.spec)?;
         remarks.push(format!("the changed script also changes {}", changed.join(", ")));

@@ -89,7 +89,8 @@ impl JobText {
         let command = ["/bin/sh".to_owned(), "-c".to_owned(), self.text.replace("\r\n", "\n")];
         let reading = source::read_command(&name, &command, settings);
         let mut reading = reading.map_err(|error| ApiError::of_reading(error, &self.name))?;
-        reading.warnings.extend((1..).zip(self.text.lines()).find_map(language_warning));
+        let mut lines = (1..).zip(self.text.lines());
+        reading.warnings.extend(lines.find_map(|(number, line)| language_warning(number, line)));
         Ok(reading)
     }
 
@@ -99,7 +100,7 @@ impl JobText {
     }
 }
 
-fn language_warning((number, line): (usize, &str)) -> Option<Problem> {
+fn language_warning(number: usize, line: &str) -> Option<Problem> {
     let message = match line.split_whitespace().next()? {
         "source" | "[[" => "`/bin/sh` may not know this command; begin with the line `#!/bin/bash`",
         "import" | "from" if number == 1 => "this looks like Python, but `/bin/sh` runs it",
