@@ -26,7 +26,7 @@ pub(super) struct Caches {
 pub(super) struct UsageSums {
     /// Only its most expensive rows, in that order.
     pub(super) report: UsageRows,
-    /// Of all rows, like the next field.
+    /// The sum of all rows.
     pub(super) total: UsageRow,
     pub(super) row_count: usize,
 }
