@@ -16,6 +16,9 @@
 //! * A request from another origin changes nothing.
 //! * Only templates produce HTML. They escape every value that is not a template itself.
 
+// The proof that a request to a replica is `Send` passes through many nested futures.
+#![recursion_limit = "256"]
+
 mod access;
 mod api;
 mod apps;
