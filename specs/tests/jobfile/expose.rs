@@ -9,7 +9,7 @@ use super::{assert_error, with};
 fn an_exposed_job_spills_and_returns_after_a_recall_or_a_crash() {
     let spec = with("  expose: {name: chat}").unwrap();
     assert_eq!(spec.class, JobClass::Service);
-    assert!(spec.may_leave() && spec.is_preemptible());
+    assert!(spec.placement.spill && spec.is_preemptible());
     assert!(spec.retries_on(Cause::Exit) && spec.retries_on(Cause::Node));
 }
 
