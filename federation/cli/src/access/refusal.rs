@@ -84,6 +84,7 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("notebook rm", Method::NotebookRemove),
     ("secret set", Method::SecretSet),
     ("secret rm", Method::SecretRemove),
+    ("endpoint ls", Method::ExposedList),
     ("endpoint key add", Method::EndpointKeyAdd),
     ("endpoint key ls", Method::EndpointKeyList),
     ("endpoint key rm", Method::EndpointKeyRemove),
