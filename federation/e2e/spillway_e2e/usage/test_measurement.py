@@ -37,6 +37,8 @@ class Measurement(UsageTest):
         host.wait_until("the node is ready", lambda: host.node_states().get("n1") == "ready")
         home.join(host)
         job = submit(home, "python3 -c 'import time; data = b\"x\" * (100 << 20); time.sleep(999)'", "--gpus=2")
+        # The two burn-ins take minutes on a busy machine.
+        home.wait_until("the job runs", lambda: usage(home, job)["gpu_hours"] > 0, seconds=600, pause=2)
         home.wait_until("half a minute has passed", lambda: usage(home, job)["gpu_hours"] > 1 / 60, pause=2)
         running = usage(home, job)
         home.run("job", "cancel", job)
