@@ -176,7 +176,8 @@ fn an_old_release_does_not_take_in_a_snapshot_of_the_next_version() {
     let had = cluster.group(3).metrics().last_log;
     cluster.kill(3);
     cluster.propose(&Command::SetVersion(SetVersion { version: TWO }));
-    for number in 1..300 {
+    // A leader may postpone its snapshot until the log has four times the usual length.
+    for number in 1..500 {
         cluster.propose(&token(number));
     }
     cluster.until("a purged log", |cluster| {
@@ -189,7 +190,7 @@ fn an_old_release_does_not_take_in_a_snapshot_of_the_next_version() {
     assert!(why.contains("install a release that knows version 2"), "{why}");
     assert_eq!(cluster.group(3).state().version, ONE);
     replace(&mut cluster, 3, new);
-    tokens_of(&cluster.converge(), 0..300);
+    tokens_of(&cluster.converge(), 0..500);
     // Now it refuses at startup.
     cluster.kill(3);
     cluster.retweak(old);
