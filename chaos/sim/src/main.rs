@@ -27,7 +27,7 @@ is, with 2 if this was not understood.
   --pods         run only the world with Kubernetes workloads, for every seed
   --data         run only the world with data sets, buckets and setup steps, for every seed
   --elastic      run only the world with elastic jobs and network checks, for every seed
-  --billing      run only the worlds with held GPUs, hard budgets and closed months, for every seed
+  --billing      run only the worlds with held GPUs, hard budgets, closed months and endpoints, for every seed
   --usage        run only the world with usage records, for every seed
   --overload     run only the world with overloaded leaders, for every seed
   --trace        print what happens

@@ -17,6 +17,7 @@ mod links;
 mod manual_fencing;
 pub(crate) mod node_attributes;
 mod node_removal;
+mod notebooks;
 mod pods;
 pub(crate) mod proofs;
 pub(crate) mod reboots;
@@ -35,6 +36,7 @@ use std::sync::Arc;
 
 use federation_core::{AddPeer, Command, PeerRecord, RecallGrant};
 use specs::codec::{Blob, Message};
+use specs::fault::FaultCode;
 use specs::id::{CallId, JobId, JobName, RequestId, SiteId};
 use specs::job::expose::ExposeSpec;
 use specs::job::{JobClass, JobSpec, OnPartition, PlacementSpec};
@@ -238,7 +240,9 @@ impl World {
             self.schedule_lending();
         }
         self.draw_expose(site, &mut spec);
-        if self.draw_files(site, &mut spec) {
+        if let Some(notebook) = self.restart_notebook(site, &spec) {
+            self.submit_spec(site, Arc::new(notebook));
+        } else if self.draw_files(site, &mut spec) {
             self.submit_spec(site, Arc::new(spec));
         }
         if self.knobs.accounts.is_some_and(|it| it.is_nervous) {
@@ -336,9 +340,13 @@ impl World {
             Ok(Frames::Answer(body)) => body,
             Ok(Frames::Fault(fault)) => {
                 // Other requests are retried: a job that is not found may not be applied yet.
-                if let Some(ClientRequest::Submit(submit)) = client.pending.get(&number)
-                    && workflows::is_final_refusal(&submit.spec, &fault)
-                {
+                let Some(ClientRequest::Submit(submit)) = client.pending.get(&number) else {
+                    return;
+                };
+                if submit.spec.is_notebook() && fault.code == FaultCode::Conflict {
+                    return self.stop_notebook(site);
+                }
+                if workflows::is_final_refusal(&submit.spec, &fault) {
                     client.pending.remove(&number);
                     client.calls.retain(|_, asked| *asked != number);
                 }

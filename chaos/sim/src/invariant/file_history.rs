@@ -18,6 +18,8 @@ pub(crate) struct FileOracle {
     pub(crate) attempts: BTreeMap<(JobId, Epoch), AttemptTruth>,
     /// The shards that a home has recorded, by checkpoint and rank.
     pub(super) recorded: BTreeMap<JobId, BTreeMap<FolderOrigin, BTreeMap<u32, Digest>>>,
+    /// The jobs of each site's notebook, in the order of their admission.
+    pub(crate) notebook_starts: BTreeMap<usize, Vec<JobId>>,
     /// The sites that keep two copies.
     pub(crate) replicating: BTreeSet<usize>,
     /// The sites at which a store has lost its disk.

@@ -3,6 +3,7 @@
 pub(crate) mod checkpoints;
 pub(crate) mod copies;
 pub(crate) mod locations;
+mod notebooks;
 pub(crate) mod results;
 
 use federation_core::{Attempt, Command, Job, JobPhase, Reply, State};
@@ -52,6 +53,7 @@ pub(crate) fn on_commit(
         }
         found.extend(results::check_stored(world, job, record));
     }
+    found.extend(notebooks::on_commit(world, site, before, &after));
     found
 }
 

@@ -83,7 +83,7 @@ pub(super) fn note_dead_nodes(world: &mut World, site: usize, state: &State) {
     }
 }
 
-fn note_silence(truth: &mut AttemptTruth, now: Time, loan_term: Millis) {
+pub(super) fn note_silence(truth: &mut AttemptTruth, now: Time, loan_term: Millis) {
     let Some(reported_at) = &mut truth.reported_at else { return };
     let by_fastest_clock = now.since(*reported_at).0 * (1_000 + CLOCK_DRIFT_PERMILLE_MAX) / 1_000;
     truth.was_silent |= by_fastest_clock + 1 >= loan_term.0;
