@@ -5,8 +5,10 @@ use fabric_quic::settings::SESSION_STREAMS_MAX;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, SiteId};
 
-/// The most streams of one user. A peer's store may have half of all streams.
+/// The most streams of one user.
 const USER_STREAMS_MAX: u32 = 512;
+/// The most streams of one store of a peer.
+const PEER_STREAMS_MAX: u32 = SESSION_STREAMS_MAX / 2;
 /// The most streams to the endpoints of one tenant, through all gateways.
 const TENANT_STREAMS_MAX: u32 = 1_024;
 /// The most streams to all endpoints. The rest is left for commands and forwarded ports.
@@ -37,17 +39,28 @@ pub(super) fn check_limits<'a>(
 ) -> Result<(), Fault> {
     let own = open.clone().filter(|it| it.caller == new.caller);
     if new.peer.is_some() {
-        check_limit(own, SESSION_STREAMS_MAX / 2, "for one peer")?;
+        check_limit(own, PEER_STREAMS_MAX, "for one peer")?;
     } else if !new.is_serving() {
         check_limit(own.filter(|it| !it.is_serving()), USER_STREAMS_MAX, "for one user")?;
     }
     if new.tenant.is_some() {
         let serving = open.clone().filter(StreamGroup::is_serving);
         let of_tenant = serving.clone().filter(|it| it.peer == new.peer && it.tenant == new.tenant);
-        check_limit(of_tenant, TENANT_STREAMS_MAX, "for the endpoints of one account")?;
+        let share = TENANT_STREAMS_MAX.min(free_serving_streams(new, serving.clone()));
+        check_limit(of_tenant, share, "for the endpoints of one account")?;
         check_limit(serving, SERVING_STREAMS_MAX, "for all endpoints")?;
     }
     check_limit(open, SESSION_STREAMS_MAX, "in total")
+}
+
+/// A tenant holds at most as many streams as it leaves free, as in decision 0119.
+fn free_serving_streams<'a>(
+    new: &StreamGroup<'_>,
+    serving: impl Iterator<Item = StreamGroup<'a>>,
+) -> u32 {
+    let max = if new.peer.is_some() { PEER_STREAMS_MAX } else { SERVING_STREAMS_MAX };
+    let sharing = serving.filter(|it| new.peer.is_none() || it.caller == new.caller);
+    max.saturating_sub(sharing.map(|it| it.streams).sum())
 }
 
 fn check_limit<'a>(
@@ -92,6 +105,23 @@ mod tests {
             assert!(fits(StreamGroup { tenant: None, ..open }, open));
         }
         assert!(fits(full(&acme), StreamGroup { peer: Some(&home), ..full(&acme) }));
+    }
+
+    #[test]
+    fn several_busy_tenants_leave_streams_for_the_next_one() {
+        let tenants = ["a", "b", "c", "d", "e", "f"].map(|name| name.parse().unwrap());
+        let home: SiteId = "berlin".parse().unwrap();
+        for peer in [None, Some(&home)] {
+            let mut open = Vec::new();
+            for tenant in &tenants {
+                let mut group = StreamGroup { peer, streams: 0, ..full(tenant) };
+                while check_limits(&group, open.iter().copied().chain([group])).is_ok() {
+                    group.streams += 1;
+                }
+                assert!(group.streams >= 32);
+                open.push(group);
+            }
+        }
     }
 
     #[test]
