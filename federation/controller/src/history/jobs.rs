@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use specs::id::JobId;
+use specs::id::{AccountId, JobId};
 use specs::unit::{Millis, Timestamp};
 use specs::usage::{GpuLoad, scale};
 use specs::wire::client::{HistorySeries, HistoryView, series};
@@ -14,9 +14,9 @@ use super::samples::SAMPLE_INTERVAL;
 const POINTS_MAX: u64 = 120;
 /// If more jobs run, those with the most GPUs are sampled.
 const SAMPLED_JOBS_MAX: usize = 10_000;
-/// The series with the newest samples that are always kept.
+/// The number of series that a deletion leaves.
 const KEPT_JOBS: usize = 20_000;
-/// Older series are deleted once there are this many.
+/// Further series are deleted once there are this many.
 const DELETED_JOBS: usize = 1_000;
 
 specs::message! {
@@ -24,11 +24,20 @@ specs::message! {
         1 => at: Timestamp,
         /// Each is reduced to one GPU, so that the sums of a large job do not overflow.
         2 => loads: BTreeMap<JobId, GpuLoad>,
+        /// By top-level account. A name for each job could exceed the limit of the message.
+        1900 => tenants: BTreeMap<AccountId, TenantJobs>,
+    }
+
+    #[derive(Default)]
+    pub struct TenantJobs {
+        1 => jobs: Vec<JobId>,
     }
 
     #[derive(Default)]
     pub struct JobHistories {
         1 => jobs: BTreeMap<JobId, LoadSeries>,
+        /// The top-level account of each job, unless an earlier release has sampled it.
+        1900 => tenants: BTreeMap<JobId, AccountId>,
     }
 
     pub struct LoadSeries {
@@ -55,7 +64,7 @@ impl JobSamples {
             let mean = load.percent_sum.saturating_add(load.gpus / 2) / load.gpus;
             (job, GpuLoad { gpus: 1, percent_sum: mean.min(100), ..load })
         });
-        Self { at, loads: loads.collect() }
+        Self { at, loads: loads.collect(), tenants: BTreeMap::new() }
     }
 }
 
@@ -65,13 +74,30 @@ impl JobHistories {
             let series = self.jobs.entry(*job).or_insert_with(|| LoadSeries::new(SAMPLE_INTERVAL));
             series.add(samples.at, *load);
         }
-        if self.jobs.len() < KEPT_JOBS + DELETED_JOBS {
-            return;
+        for (tenant, TenantJobs { jobs }) in &samples.tenants {
+            self.tenants.extend(jobs.iter().map(|job| (*job, tenant.clone())));
         }
+        if self.jobs.len() >= KEPT_JOBS + DELETED_JOBS {
+            self.delete_surplus(samples);
+        }
+    }
+
+    /// The tenants with the most series lose their oldest. Those of running jobs stay.
+    fn delete_surplus(&mut self, running: &JobSamples) {
         let mut ends = Vec::from_iter(self.jobs.iter().map(|(job, series)| (series.end(), *job)));
         ends.sort_unstable();
-        for (_, job) in ends.iter().rev().skip(KEPT_JOBS) {
+        let mut counts: BTreeMap<Option<&AccountId>, usize> = BTreeMap::new();
+        let mut ranked = Vec::new();
+        for (_, job) in ends.into_iter().rev() {
+            let count = counts.entry(self.tenants.get(&job)).or_default();
+            *count += 1;
+            let rank = if running.loads.contains_key(&job) { 0 } else { *count };
+            ranked.push((rank, job));
+        }
+        ranked.sort_unstable();
+        for (_, job) in ranked.iter().skip(KEPT_JOBS) {
             self.jobs.remove(job);
+            self.tenants.remove(job);
         }
     }
 
@@ -191,6 +217,21 @@ mod tests {
         let view = histories.view(&[JobId(1), JobId(2)]);
         assert!(view.is_sampled.len() <= 120);
         assert_eq!(view.series[0].milli.iter().max(), Some(&100_000));
+    }
+
+    #[test]
+    fn a_tenant_displaces_only_its_own_plots() {
+        let mut histories = JobHistories::default();
+        for (round, name) in (0_u32..).zip(["quiet", "busy", "busy", "busy"]) {
+            let count = if name == "busy" { 10_000 } else { 1 };
+            let jobs = (0..count).map(|it| JobId((round * 10_000 + it).into()));
+            let mut new =
+                samples(round.into(), jobs.clone().map(|it| (it, load(1, 1, 1))).collect());
+            new.tenants.insert(name.parse().unwrap(), TenantJobs { jobs: jobs.collect() });
+            histories.record(&new);
+        }
+        assert_eq!(histories.tenants.len(), KEPT_JOBS);
+        assert!(histories.jobs.contains_key(&JobId(0)));
     }
 
     #[test]

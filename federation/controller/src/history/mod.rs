@@ -12,7 +12,7 @@ mod tier;
 use std::sync::Arc;
 
 use fabric_daemon::beside;
-use federation_core::history_sample;
+use federation_core::{history_sample, session_tenant};
 use federation_raft::REACHABLE_SPAN;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
@@ -85,7 +85,12 @@ fn sample_jobs(shared: &Shared) -> Option<JobSamples> {
         return None;
     }
     let loads = shared.with_leader(|leader, now| leader.job_loads(now, &state)).ok()?;
-    (!loads.is_empty()).then(|| JobSamples::new(shared.env.clock.wall(), loads))
+    let mut samples = JobSamples::new(shared.env.clock.wall(), loads);
+    for id in samples.loads.keys() {
+        let Some(tenant) = state.jobs.get(id).and_then(session_tenant) else { continue };
+        samples.tenants.entry(tenant).or_default().jobs.push(*id);
+    }
+    (!samples.loads.is_empty()).then_some(samples)
 }
 
 pub(crate) async fn keep_job_samples(shared: &Arc<Shared>, body: &[u8]) -> Result<(), Fault> {
