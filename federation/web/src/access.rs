@@ -144,20 +144,21 @@ impl SiteAccess {
         let token = Token::parse_as(TokenKind::Reusable, text);
         let token = token.map_err(|error| invalid(&error.to_string(), hint))?;
         let caller = Arc::new(GatewayCaller { token, address });
-        self.count_request(&caller)?;
         let tenant = self.known_token(&caller).map_or(Tenant::Unknown, |known| known.tenant);
         let mut client = self.own_client().on_behalf_of(caller.clone());
         self.use_connection_of(&tenant, &mut client);
         Ok(Session { client, tenant, caller: Some(caller) })
     }
 
-    /// Counts the session's request for its tenant.
+    /// Counts the session's request for its token and its tenant. A sign-out is not counted, so
+    /// the streams of a stolen token cannot prevent it.
     pub(crate) async fn admit(
         &self,
         session: &mut Session,
         request: &Extensions,
     ) -> ApiResult<RequestGuard> {
         if let Some(caller) = session.caller.clone() {
+            self.count_request(&caller)?;
             let tenant = Box::pin(self.find_tenant(session, &caller)).await?;
             if tenant != session.tenant {
                 self.use_connection_of(&tenant, &mut session.client);
