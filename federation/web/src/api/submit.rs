@@ -228,8 +228,9 @@ async fn scan(
     let Some(archive) = archive else { return Ok(PendingUploads::default()) };
     let spec = spec.clone();
     let root = archive.root();
+    let memory_max = archive.listing_bytes_max();
     let scanning = run_blocking(move || {
-        PendingUploads::in_archive(&spec, &root, &*warnings).map_err(|it| it.fault)
+        PendingUploads::in_archive(&spec, &root, memory_max, &*warnings).map_err(|it| it.fault)
     });
     let place = archive.top_folder.as_ref().map(|top| format!("`{}` of ", top.display()));
     let hint = format!(

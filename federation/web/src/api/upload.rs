@@ -70,6 +70,10 @@ impl ReceivedUpload {
         self.top_folder.as_ref().map_or_else(|| self.path.clone(), |top| self.path.join(top))
     }
 
+    pub(super) fn listing_bytes_max(&self) -> u64 {
+        self.files.as_ref().map_or(0, |(_, space)| space.listing_bytes_max())
+    }
+
     pub(super) async fn remove(mut self) {
         if let Some((dir, _space)) = self.files.take() {
             dir.remove().await;

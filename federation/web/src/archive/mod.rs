@@ -205,6 +205,7 @@ impl Unpacker<'_> {
         if let Ok(parent) = self.directory.open_directory(path::parent(original))
             && let Ok(target) = rustix::fs::readlinkat(parent, path::name(original), Vec::new())
         {
+            self.space.add_listed(target.as_bytes().len() as u64)?;
             return self.create_link(name.to_vec(), target.into_bytes());
         }
         let opened =

@@ -15,6 +15,8 @@ const ENTRY_DISK_BYTES: u64 = 4_096;
 /// An entry is in memory twice while the upload is sent to a store.
 const ENTRY_COPIES: u64 = 2;
 const ENTRY_MEMORY_BYTES: u64 = 128;
+/// The inputs of a small archive may overlap freely.
+const OVERLAP_MEMORY_BYTES: u64 = 16 << 20;
 
 /// The most that an account may keep in the site's stores.
 pub(crate) struct StorageBound {
@@ -29,6 +31,7 @@ pub(crate) struct UploadSpace {
     /// A path on the disk of the uploads.
     disk: PathBuf,
     bytes: u64,
+    memory_bytes: u64,
     pub(super) entries: usize,
     disk_bytes: Share,
     inodes: Share,
@@ -48,6 +51,7 @@ impl UploadSpace {
             storage,
             disk: std::env::temp_dir(),
             bytes: 0,
+            memory_bytes: 0,
             entries: 0,
             disk_bytes: limits.disk_bytes.empty_share(tenant),
             inodes: limits.inodes.empty_share(tenant),
@@ -64,11 +68,22 @@ impl UploadSpace {
                 "the archive has more than {ENTRIES_MAX} entries"
             )));
         }
-        self.memory.grow(ENTRY_COPIES * (ENTRY_MEMORY_BYTES + name_bytes as u64), None)?;
+        self.add_listed(ENTRY_MEMORY_BYTES + name_bytes as u64)?;
         // Btrfs, for example, has no fixed number of inodes.
         let disk = rustix::fs::statvfs(&self.disk).ok().filter(|disk| disk.f_files > 0);
         self.inodes.grow(1, disk.map(|disk| disk.f_favail))?;
         self.add_written(ENTRY_DISK_BYTES)
+    }
+
+    /// Counts bytes that the list of the entries will take.
+    pub(super) fn add_listed(&mut self, bytes: u64) -> ApiResult<()> {
+        self.memory_bytes += ENTRY_COPIES * bytes;
+        self.memory.grow(ENTRY_COPIES * bytes, None)
+    }
+
+    /// The memory that the lists of all inputs may take.
+    pub(crate) fn listing_bytes_max(&self) -> u64 {
+        self.memory_bytes + OVERLAP_MEMORY_BYTES
     }
 
     /// Counts the size that a file declares, before any of it is written.

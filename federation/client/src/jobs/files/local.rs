@@ -89,6 +89,13 @@ impl LocalFolder {
         FolderSize { files: count_files(&self.entries), bytes }
     }
 
+    /// The memory that its entries take.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let sizes =
+            self.entries.iter().map(|it| size_of::<Entry>() + it.path.0.len() + it.target.0.len());
+        sizes.sum::<usize>() as u64
+    }
+
     /// The size of the file or the folder at that path.
     pub(super) fn size_at(&self, folder: &[u8]) -> FolderSize {
         let mut size = FolderSize::default();

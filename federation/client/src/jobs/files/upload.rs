@@ -69,7 +69,13 @@ impl PendingUploads {
 
     /// Lists the inputs of a job whose paths are relative to `root`, an unpacked archive without links
     /// that lead outside. All its files travel: nothing in it is read as a rule or a repository.
-    pub fn in_archive(spec: &JobSpec, root: &Path, observer: &dyn Observer) -> ClientResult<Self> {
+    /// Inputs may overlap, so their lists together may take at most `memory_max` bytes.
+    pub fn in_archive(
+        spec: &JobSpec,
+        root: &Path,
+        memory_max: u64,
+        observer: &dyn Observer,
+    ) -> ClientResult<Self> {
         let mut folders = BTreeMap::new();
         let Some(files) = &spec.files else { return Ok(Self { folders }) };
         for upload in files.uploads.iter().filter(|upload| upload.folder.is_none()) {
@@ -82,6 +88,11 @@ impl PendingUploads {
             let folder = LocalFolder::scan_with(&path, IgnoreRules::Unused, observer)?;
             overlap_warnings(files, upload, &folder).iter().for_each(|it| observer.note(it));
             folders.insert(from.clone(), folder);
+            if folders.values().map(LocalFolder::memory_bytes).sum::<u64>() > memory_max {
+                return Err(ClientError::usage(format!(
+                    "`{from}` repeats too many files of other inputs; name each large folder once"
+                )));
+            }
         }
         Ok(Self { folders })
     }
@@ -247,6 +258,27 @@ mod tests {
 
     use super::super::local::tests::folder_with;
     use super::*;
+    use crate::Unobserved;
+
+    #[test]
+    fn overlapping_inputs_of_an_archive_count_once_each_against_the_memory() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(root.path().join("a/b/c")).unwrap();
+        let whole = LocalFolder::scan(root.path(), &Unobserved).unwrap().memory_bytes();
+        let fits = |inputs: &[&str]| {
+            let uploads = inputs.iter().map(|from| Upload {
+                from: (*from).into(),
+                to: String::new(),
+                folder: None,
+                file_name: String::new(),
+            });
+            let files = FileSpec { uploads: uploads.collect(), ..FileSpec::default() };
+            let spec = JobSpec { files: Some(Box::new(files)), ..JobSpec::sample() };
+            PendingUploads::in_archive(&spec, root.path(), whole, &Unobserved).is_ok()
+        };
+        assert!(fits(&[".", "."]));
+        assert!(!fits(&[".", "a"]));
+    }
 
     fn warnings(from: &Path, to: &str, output: &str) -> Vec<String> {
         let checkpoint = CheckpointSpec {
@@ -260,7 +292,7 @@ mod tests {
         let files = FileSpec { outputs, checkpoint: Some(checkpoint), ..FileSpec::default() };
         let upload =
             Upload { from: "/src".into(), to: to.into(), folder: None, file_name: String::new() };
-        overlap_warnings(&files, &upload, &LocalFolder::scan(from, &crate::Unobserved).unwrap())
+        overlap_warnings(&files, &upload, &LocalFolder::scan(from, &Unobserved).unwrap())
     }
 
     #[test]
