@@ -9,12 +9,11 @@ use std::thread;
 use std::time::Duration;
 
 use specs::id::LeaseId;
-use specs::wire::agent::Cause;
 
 use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::cgroup;
-use crate::attempt::secrets;
+use crate::attempt::{job_files, secrets};
 
 /// A cgroup is busy for a moment after its last process was killed.
 const CGROUP_TRIES: u32 = 20;
@@ -112,7 +111,7 @@ fn remove_secrets(attempts: &Attempts, lease: LeaseId) {
 fn remove_files(attempts: &Attempts, lease: LeaseId) -> io::Result<()> {
     attempts.remove_private(lease)?;
     // Otherwise the agent would free a full disk by deleting the older output of other jobs.
-    if attempts.exit(lease).is_some_and(|exit| exit.outcome.cause() == Some(Cause::DiskLimit)) {
+    if attempts.has_exceeded_disk_limit(lease) && !job_files::is_saving_notebook(attempts, lease) {
         directory_tree::remove(&attempts.work(lease))?;
     }
     Ok(())

@@ -44,7 +44,7 @@ use std::path::{Path, PathBuf};
 use specs::codec::Message;
 use specs::id::{Epoch, GpuIndex, Incarnation, JobId, LeaseId, SiteId};
 use specs::unit::{Millis, Timestamp};
-use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, LogStream, Outcome};
+use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, LogStream, Outcome};
 use specs::wire::failure::GpuFault;
 
 use crate::attempt::directory_tree;
@@ -188,6 +188,16 @@ impl Attempts {
     /// The same for an isolated attempt.
     pub(crate) fn private_progress(&self, lease: LeaseId) -> PathBuf {
         self.path(lease).join(PRIVATE_CHECKPOINTS).join(PROGRESS)
+    }
+
+    pub(crate) fn has_exceeded_disk_limit(&self, lease: LeaseId) -> bool {
+        self.exit(lease).is_some_and(|exit| exit.outcome.cause() == Some(Cause::DiskLimit))
+    }
+
+    /// True if a work folder above its limit is about to be deleted. A notebook's is saved first.
+    pub(crate) fn has_excess_to_delete(&self) -> bool {
+        let mut sending = leases_in(&self.outbox_directory()).unwrap_or_default().into_iter();
+        sending.any(|lease| self.has_exceeded_disk_limit(lease) && self.work(lease).exists())
     }
 
     pub(crate) fn script_tmp(&self, lease: LeaseId) -> PathBuf {

@@ -281,6 +281,11 @@ impl JobFiles {
     }
 }
 
+/// True if a notebook's last save may need the work folder. Its outbox deletes the folder later.
+pub(crate) fn is_saving_notebook(attempts: &Attempts, lease: LeaseId) -> bool {
+    OutboxRecord::read(&attempts.outbox(lease)).is_some_and(|record| record.is_notebook)
+}
+
 impl TrackedAttempt {
     fn pending(&self) -> Option<PendingFiles> {
         self.outbox.pending(self.orders.borrow().has_ended)

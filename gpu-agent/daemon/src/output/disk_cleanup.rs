@@ -126,7 +126,7 @@ pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timesta
     for path in outputs(directory) {
         shorten(&path, OUTPUT_BYTES_MAX, OUTPUT_BYTES_MAX / 2);
     }
-    if !attempts.is_nearly_full() {
+    if !attempts.is_nearly_full() || attempts.has_excess_to_delete() {
         return;
     }
     let total = statvfs(directory).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));

@@ -20,14 +20,13 @@ use fabric_files::directory::Directory;
 use fabric_files::manifest::Entry;
 use fabric_files::unpack::digest_of;
 use fabric_quic::env::Env;
-use specs::codec::Message;
 use specs::id::{Epoch, LeaseId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::Cause;
 use tokio::sync::Notify;
 
 use super::copy::copy_entry;
-use super::outbox::{Outbox, OutboxRecord, RECORD};
+use super::outbox::{Outbox, OutboxRecord};
 use crate::attempt::directory_tree::{self, DiskUsage};
 use crate::attempt::files::{Attempts, leases_in};
 
@@ -224,8 +223,7 @@ impl CachedSizes {
 }
 
 fn is_predecessor(outbox: &Path, attempt: &OutboxRecord) -> bool {
-    let bytes = fs::read(outbox.join(RECORD)).unwrap_or_default();
-    OutboxRecord::decode(&bytes).is_ok_and(|it| {
+    OutboxRecord::read(outbox).is_some_and(|it| {
         it.home == attempt.home
             && it.account == attempt.account
             && it.job == attempt.job

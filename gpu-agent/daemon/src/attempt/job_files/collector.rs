@@ -154,7 +154,7 @@ impl Collector {
         if !is_due && !has_ended {
             return;
         }
-        let copied = self.copy_notebook(has_ended).await;
+        let copied = self.save_notebook(has_ended).await;
         let now = self.context.env.clock.now();
         self.notebook.announced = announced;
         self.notebook.not_before = now.after(now.since(begun).times(SAVE_PAUSE_FACTOR));
@@ -170,7 +170,7 @@ impl Collector {
         }
     }
 
-    async fn copy_notebook(&self, has_ended: bool) -> Result<Option<FolderSave>, Fault> {
+    async fn save_notebook(&self, has_ended: bool) -> Result<Option<FolderSave>, Fault> {
         let is_first = self.outbox.record().touched == 0;
         // The last save trusts no fingerprint: a write through a memory mapping may leave none.
         let saved = match self.notebook.fingerprint.filter(|_| !has_ended) {
@@ -178,20 +178,32 @@ impl Collector {
             None if is_first => SavedState::Restored(self.outbox.restored().await?),
             None => SavedState::Unknown,
         };
-        let copied = self.copy_with(move |work, to| notebook_folder::save(work, to, &saved)).await;
+        let copied = if has_ended {
+            self.save_in_place(saved).await
+        } else {
+            self.copy_with(move |work, to| notebook_folder::save(work, to, &saved)).await
+        };
         let attempts = self.context.attempts.clone();
         let lease = self.outbox.lease();
-        let found = run_blocking(move || Ok(attempts.record(lease).map(|_| attempts.exit(lease))));
-        // The work folder is deleted after a failed start or an excess, maybe during the copy.
-        let Some(exit) = found.await? else { return Ok(None) };
-        if exit.is_some_and(|exit| exit.outcome.cause() == Some(Cause::DiskLimit)) {
-            return Err(Fault::new(FaultCode::DiskFull, DISK_LIMIT_NOTE));
+        // The work folder is deleted after a failed start, maybe during the copy.
+        if run_blocking(move || Ok(attempts.record(lease))).await?.is_none() {
+            return Ok(None);
         }
         match copied {
             // The notebook has not created its folder yet.
             Err(fault) if is_first && fault.code == FaultCode::NotFound => Ok(None),
             copied => copied,
         }
+    }
+
+    async fn save_in_place(&self, saved: SavedState) -> Result<Option<FolderSave>, Fault> {
+        let number = self.outbox.next_number();
+        self.outbox.record().in_place_from.get_or_insert(number);
+        let data_paths = self.outbox.record().data_paths.clone();
+        open_work_folder(&self.context.attempts, self.outbox.lease(), &data_paths)
+            .map_err(no_work_folder)?
+            .run(move |work| notebook_folder::save_in_place(work, &saved))
+            .await
     }
 
     async fn handle_failed_save(&mut self, fault: Fault) {

@@ -1,5 +1,7 @@
 //! Copies the folder of a notebook while its user works in it. Unlike a checkpoint, a save is never
 //! discarded for a file that changes: further passes copy what has changed during the last one.
+//!
+//! The save after the notebook's end makes no copy, so it also works on a full disk.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -7,6 +9,7 @@ use std::time::Duration;
 
 use fabric_files::directory::{Directory, io_fault};
 use fabric_files::manifest::{Entry, EntryKind};
+use fabric_files::pack::PackedFolder;
 use fabric_files::scan::{Scan, ScannedEntry, SkipReason, Skipped};
 use fabric_files::{block, path};
 use rustix::io::Errno;
@@ -16,6 +19,7 @@ use specs::job::notebook::{NOTEBOOK_FOLDER, OUTSIDE_LINKS_FILE};
 
 use super::copy::{Copied, copy_entry, skipped_note};
 use super::restored::RestoredFiles;
+use crate::attempt::directory_tree::DEPTH_MAX;
 
 /// A file that changes during all passes is saved as the last one finds it.
 const PASSES_MAX: usize = 3;
@@ -53,15 +57,7 @@ pub(super) fn save(
     saved: &SavedState,
 ) -> Result<Option<FolderSave>, Fault> {
     let mut listing = FolderListing::read(work)?;
-    let is_saved = match saved {
-        SavedState::Restored(restored) => {
-            listing.outside_links.is_empty()
-                && restored.equals(&restored.compare(work, listing.entries.clone()))
-        }
-        SavedState::Listed(fingerprint) => *fingerprint == listing.fingerprint(),
-        SavedState::Unknown => false,
-    };
-    if is_saved {
+    if listing.is_saved(work, saved) {
         return Ok(None);
     }
     let mut copied = BTreeMap::new();
@@ -75,13 +71,7 @@ pub(super) fn save(
         listing = next;
         listing.mirror(work, to, &mut copied)?;
     }
-    // The restored list stays in the folder until the notebook has created its links.
-    let links = OUTSIDE_LINKS_FILE.as_bytes();
-    if !listing.outside_links.is_empty() && !copied.contains_key(links) {
-        let written =
-            to.create_file(links, 0o600).and_then(|mut it| it.write_all(&listing.outside_links));
-        written.map_err(|error| io_fault("write", links, &error))?;
-    }
+    listing.write_links(to)?;
     let entries: Vec<Entry> = copied.into_values().map(|scanned| scanned.entry).collect();
     to.set_times(&entries)?;
     Ok(Some(FolderSave {
@@ -91,30 +81,77 @@ pub(super) fn save(
     }))
 }
 
+/// Prepares the folder of an ended notebook for [`pack`]. None if nothing has changed.
+pub(super) fn save_in_place(
+    work: &Directory,
+    saved: &SavedState,
+) -> Result<Option<FolderSave>, Fault> {
+    let listing = FolderListing::read(work)?;
+    if listing.is_saved(work, saved) {
+        return Ok(None);
+    }
+    let note = match listing.write_links(work) {
+        Ok(()) => String::new(),
+        Err(fault) => format!("links that lead outside are left out: {}", fault.message),
+    };
+    Ok(Some(FolderSave {
+        fingerprint: listing.fingerprint(),
+        bytes: listing.entries.iter().map(|scanned| scanned.entry.bytes).sum(),
+        note,
+    }))
+}
+
+/// Reads the folder of an ended notebook. Blocks on the disk.
+pub(super) fn pack(work: &Directory) -> Result<PackedFolder, Fault> {
+    let FolderListing { entries, left_out, .. } = FolderListing::read(work)?;
+    let entries: Vec<Entry> = entries.into_iter().map(|scanned| scanned.entry).collect();
+    let mut packed = PackedFolder::of(work, &entries)?;
+    if let Some(deleted) = packed.skipped.iter().find(|it| it.reason == SkipReason::Missing) {
+        return Err(Fault::new(FaultCode::Internal, deleted.to_string()));
+    }
+    packed.skipped.iter().try_for_each(check_skipped)?;
+    packed.skipped.extend(left_out);
+    Ok(packed)
+}
+
+/// Fails if a fault of the node hides files, because the save would delete them.
+fn check_skipped(skipped: &Skipped) -> Result<(), Fault> {
+    let SkipReason::Unreadable(why) = &skipped.reason else { return Ok(()) };
+    if *why == io::Error::from(Errno::ACCESS).to_string() || path::check(&skipped.path).is_err() {
+        return Ok(());
+    }
+    Err(Fault::new(FaultCode::Internal, skipped.to_string()))
+}
+
 impl FolderListing {
-    /// Fails if a fault of the node hides files, because the save would delete them.
     fn read(work: &Directory) -> Result<Self, Fault> {
         let Scan { entries, skipped, .. } = Scan::of_roots(work, &[NOTEBOOK_FOLDER.into()])?;
         let mut listing = Self { entries, outside_links: Vec::new(), left_out: Vec::new() };
-        let denied = io::Error::from(Errno::ACCESS).to_string();
+        listing.leave_out_deep_entries();
         for skipped in skipped {
             if skipped.path == NOTEBOOK_FOLDER.as_bytes() {
                 return Err(Fault::new(FaultCode::NotFound, skipped.to_string()));
             }
+            check_skipped(&skipped)?;
             match &skipped.reason {
                 SkipReason::Missing | SkipReason::Special => {}
                 SkipReason::LeadsOutside(_) => listing.add_link(work, skipped),
-                SkipReason::Unreadable(why)
-                    if *why != denied && path::check(&skipped.path).is_ok() =>
-                {
-                    return Err(Fault::new(FaultCode::Internal, skipped.to_string()));
-                }
                 SkipReason::Unreadable(_) | SkipReason::Environment => {
                     listing.left_out.push(skipped)
                 }
             }
         }
         Ok(listing)
+    }
+
+    /// They would exceed the disk limit of every later start.
+    fn leave_out_deep_entries(&mut self) {
+        let is_deep =
+            |it: &mut ScannedEntry| path::components(&it.entry.path.0).count() >= DEPTH_MAX;
+        for ScannedEntry { entry, .. } in self.entries.extract_if(.., is_deep) {
+            let reason = SkipReason::Unreadable("it is nested too deep".into());
+            self.left_out.push(Skipped { path: entry.path.0, reason });
+        }
     }
 
     fn add_link(&mut self, work: &Directory, link: Skipped) {
@@ -125,6 +162,29 @@ impl FolderListing {
         for line in [link.path, target] {
             self.outside_links.extend(line);
             self.outside_links.push(b'\n');
+        }
+    }
+
+    fn write_links(&self, to: &Directory) -> Result<(), Fault> {
+        let list = OUTSIDE_LINKS_FILE.as_bytes();
+        // The restored list stays in the folder until the notebook has created its links.
+        let has_list = to.open_file(list).and_then(|it| it.metadata()).is_ok_and(|it| it.len() > 0);
+        if self.outside_links.is_empty() || has_list {
+            return Ok(());
+        }
+        let written =
+            to.create_file(list, 0o600).and_then(|mut it| it.write_all(&self.outside_links));
+        written.map_err(|error| io_fault("write", list, &error))
+    }
+
+    fn is_saved(&self, work: &Directory, saved: &SavedState) -> bool {
+        match saved {
+            SavedState::Restored(restored) => {
+                self.outside_links.is_empty()
+                    && restored.equals(&restored.compare(work, self.entries.clone()))
+            }
+            SavedState::Listed(fingerprint) => *fingerprint == self.fingerprint(),
+            SavedState::Unknown => false,
         }
     }
 
@@ -209,6 +269,20 @@ mod tests {
         assert!(copy.join("new/kept").is_file() && copy.join("old").is_file());
         assert!(!copy.join("deleted").exists());
         assert_eq!(fs::read_to_string(copy.join("truncated")).unwrap(), "whole");
+    }
+
+    #[test]
+    fn the_last_save_replaces_an_empty_list_of_links_and_leaves_out_deep_entries() {
+        let source = tempfile::tempdir().unwrap();
+        let work = Directory::open(source.path()).unwrap();
+        let folder = source.path().join(NOTEBOOK_FOLDER);
+        fs::create_dir_all(folder.join("d/".repeat(DEPTH_MAX - 1))).unwrap();
+        symlink("/etc", folder.join("link")).unwrap();
+        let list = source.path().join(OUTSIDE_LINKS_FILE);
+        fs::write(&list, "").unwrap();
+        assert_eq!(save_in_place(&work, &SavedState::Unknown).unwrap().unwrap().note, "");
+        assert_eq!(fs::read_to_string(list).unwrap(), "notebook/link\n/etc\n");
+        assert_eq!(pack(&work).unwrap().skipped.len(), 1);
     }
 
     #[test]

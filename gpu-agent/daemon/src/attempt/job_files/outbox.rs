@@ -3,17 +3,18 @@
 //! ```text
 //!   outbox/<lease>/record     the attempt, and its waiting parts in order
 //!                 /restored   what it found at its checkpoint's path
+//!                 /deleted/   a work folder that is being deleted
 //!                 /<number>/  the copied files of a checkpoint or a snapshot
 //! ```
 //!
-//! A result is read from the work folder. Files are synced only if they wait for some seconds, so
-//! the record states which of them have survived a power loss for certain.
+//! A result and a notebook's last save are read from the work folder. Files are synced only if they
+//! wait for some seconds, so the record states which of them have survived a power loss for certain.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -41,8 +42,9 @@ use crate::attempt::protocol::ExitRecord;
 use crate::data_dir::agent_lifetime::boot_id;
 use crate::data_dir::atomic_file;
 
-pub(super) const RECORD: &str = "record";
+const RECORD: &str = "record";
 const RESTORED: &str = "restored";
+const DELETED: &str = "deleted";
 /// A part that waits for this long is synced.
 const SYNC_DELAY: Millis = Millis(2_000);
 const POWER_LOSS_NOTE: &str = "its node restarted before the files were synced";
@@ -84,6 +86,8 @@ specs::message! {
         1140 => elastic_nodes: u32,
         /// The agent saves the checkpoint by itself, and `touched` is the time of its last save.
         1790 => is_notebook: bool,
+        /// Its saves from this part number on have no copy, because its processes have ended.
+        1900 => in_place_from: Option<u64>,
     }
 
     pub struct WaitingPart {
@@ -112,6 +116,7 @@ impl OutboxRecord {
             checkpoint: files.and_then(|files| files.checkpoint.clone()),
             data_paths: files.iter().flat_map(|it| &it.data).map(|it| it.to.clone()).collect(),
             is_notebook: launch.is_some_and(|launch| launch.spec.is_notebook()),
+            in_place_from: None,
             touched: 0,
             sent_saved_at: Timestamp(0),
             snapshot: Revision(0),
@@ -124,6 +129,11 @@ impl OutboxRecord {
             has_whole_outputs: false,
             retained: Vec::new(),
         }
+    }
+
+    /// None if the outbox has no readable record. Blocks on the disk.
+    pub(super) fn read(outbox: &Path) -> Option<Self> {
+        Self::decode(&fs::read(outbox.join(RECORD)).ok()?).ok()
     }
 
     /// Makes logs of the files that receive the output of the node's tasks.
@@ -146,6 +156,10 @@ impl OutboxRecord {
     pub(super) fn part(&self, kind: PartKind, node: &NodeId) -> Part {
         let part = Part::empty(kind, self.home.clone(), self.job, self.epoch, node.clone());
         Part { rank: self.rank, nodes: self.elastic_nodes, ..part }
+    }
+
+    pub(super) fn is_ended_notebook(&self) -> bool {
+        self.is_notebook && self.is_closed
     }
 
     /// True unless the job is known to have neither outputs nor checkpoints.
@@ -174,6 +188,11 @@ impl OutboxRecord {
 }
 
 impl WaitingPart {
+    /// See [`OutboxRecord::in_place_from`].
+    pub(super) fn is_save_in_place(&self, in_place_from: Option<u64>) -> bool {
+        self.part.kind == PartKind::Checkpoint && in_place_from.is_some_and(|it| self.number >= it)
+    }
+
     /// Turns it into the notice that its files are lost.
     pub(super) fn drop_files(&mut self, why: &str) {
         self.has_files = false;
@@ -234,8 +253,7 @@ impl Outbox {
         let mut all = Vec::new();
         for lease in leases_in(&directory)? {
             let path = attempts.outbox(lease);
-            let bytes = fs::read(path.join(RECORD)).unwrap_or_default();
-            let record = OutboxRecord::decode(&bytes).ok();
+            let record = OutboxRecord::read(&path);
             let record = record.filter(|it| it.is_closed || attempts.record(lease).is_some());
             let Some(mut record) = record else {
                 directory_tree::remove(&path)?;
@@ -428,6 +446,36 @@ impl Outbox {
         }
     }
 
+    /// Deletes the work folder of an ended notebook that has overfilled the node's disk, which other
+    /// jobs need. Returns true if that has cost its last save.
+    pub(super) async fn free_overfilled_disk(&self, obstacle: &Fault) -> bool {
+        let attempts = self.attempts.clone();
+        let lease = self.lease;
+        let is_deleted = beside::run("outbox", move || {
+            if !attempts.has_exceeded_disk_limit(lease) || !attempts.is_nearly_full() {
+                return false;
+            }
+            // After a restart, a half-deleted folder must not replace the previous save. The next
+            // call repeats a step that fails.
+            let deleted = attempts.outbox(lease).join(DELETED);
+            let _ = fs::rename(attempts.work(lease), &deleted);
+            let _ = directory_tree::remove(&deleted);
+            !attempts.work(lease).exists()
+        });
+        if !is_deleted.await.unwrap_or(false) {
+            return false;
+        }
+        let why = format!("it filled the node's disk, and no store took it: {}", obstacle.message);
+        let from = self.record().in_place_from;
+        let mut is_dropped = false;
+        for waiting in self.record().parts.iter_mut().filter(|it| it.is_save_in_place(from)) {
+            waiting.drop_files(&why);
+            is_dropped = true;
+        }
+        self.save_or_warn().await;
+        is_dropped
+    }
+
     pub(super) fn set_obstacle(&self, fault: Option<Fault>) {
         *self.obstacle.lock() = fault;
     }
@@ -491,8 +539,10 @@ impl Outbox {
         let outbox = self.clone();
         let removed = beside::run("outbox", move || {
             let keeps_work_folder = outbox.record().keeps_work_folder;
+            // On a full disk the record may be outdated, and would send a half-deleted folder.
+            let _ = fs::remove_file(outbox.attempts.outbox(outbox.lease).join(RECORD));
             directory_tree::remove(&outbox.attempts.staging(outbox.lease))?;
-            if !keeps_work_folder {
+            if !keeps_work_folder || outbox.attempts.has_exceeded_disk_limit(outbox.lease) {
                 directory_tree::remove(&outbox.attempts.work(outbox.lease))?;
             }
             directory_tree::remove(&outbox.attempts.outbox(outbox.lease))

@@ -18,11 +18,15 @@ use specs::wire::store::WriteRequest;
 
 use super::FileContext;
 use super::copy::{open_work_folder, skipped_note};
-use super::outbox::{Outbox, WaitingPart};
+use super::notebook_folder;
+use super::outbox::{Outbox, OutboxRecord, WaitingPart};
 use super::restored::RestoredFiles;
 use super::retention::Retention;
 
 const RETRY: Backoff = Backoff { base: Millis(25), cap: Millis(2_000) };
+/// The failed sends after which a notebook has to free a disk that it has overfilled. They take
+/// about half a minute.
+const OVERFILL_FAILURES_MAX: u32 = 30;
 
 pub(super) struct Sender {
     context: FileContext,
@@ -51,6 +55,7 @@ impl Sender {
         let env = &self.context.env;
         let mut last: Option<PackedPart> = None;
         let mut failures = 0;
+        let mut last_save_failures = 0;
         let mut retention = Retention::new(self.context.clone(), self.outbox.clone());
         while let Some(waiting) = retention.next_part().await {
             let sent_before = waiting.part.folder.clone();
@@ -72,6 +77,12 @@ impl Sender {
                 Err(fault) if !is_refusal(&fault) => {
                     // The files are read again if they may have changed.
                     last = Some(packed).filter(|_| fault.code != FaultCode::Internal);
+                    last_save_failures += u32::from(self.outbox.record().is_ended_notebook());
+                    if last_save_failures >= OVERFILL_FAILURES_MAX
+                        && self.outbox.free_overfilled_disk(&fault).await
+                    {
+                        last = None;
+                    }
                     self.outbox.handle_failure(fault).await;
                     env.sleep(RETRY.delay(failures, env.random_u64())).await;
                     failures = failures.saturating_add(1);
@@ -131,12 +142,39 @@ impl Sender {
     async fn pack_files(&self, waiting: &WaitingPart) -> Result<PackedPart, Fault> {
         let mut part = waiting.part.clone();
         let record = self.outbox.record().clone();
-        let account = record.account.ok_or(Fault::new(FaultCode::Internal, "it has no account"))?;
+        let account = record.account.clone();
+        let owner = FolderId {
+            home: record.home.clone(),
+            account: account.ok_or(Fault::new(FaultCode::Internal, "it has no account"))?,
+            job: Some(record.job),
+            digest: Digest::default(),
+        };
+        let packed = if waiting.is_save_in_place(record.in_place_from) {
+            open_work_folder(&self.context.attempts, self.outbox.lease(), &record.data_paths)
+                .map_err(|error| io_fault("open", b"", &error))?
+                .run(notebook_folder::pack)
+                .await?
+        } else {
+            self.pack_result_or_copy(waiting.number, record, &mut part).await?
+        };
+        if part.note.is_empty() {
+            part.note = short_note(&skipped_note(&packed.skipped));
+        }
+        part.folder = Some(packed.folder(owner));
+        Ok(PackedPart { number: waiting.number, part, source: Some(Arc::new(packed)) })
+    }
+
+    async fn pack_result_or_copy(
+        &self,
+        number: u64,
+        record: OutboxRecord,
+        part: &mut Part,
+    ) -> Result<PackedFolder, Fault> {
         let (directory, roots) = if part.kind == PartKind::Result {
             let lease = self.outbox.lease();
             (open_work_folder(&self.context.attempts, lease, &record.data_paths), record.outputs)
         } else {
-            (Directory::open(&self.outbox.copy_path(waiting.number)), vec![String::new()])
+            (Directory::open(&self.outbox.copy_path(number)), vec![String::new()])
         };
         let directory = directory.map_err(|error| io_fault("open", b"", &error))?;
         let is_result = part.kind == PartKind::Result;
@@ -152,15 +190,8 @@ impl Sender {
         }
         let mut packed = directory.run(move |it| PackedFolder::of(it, &entries)).await?;
         packed.skipped.extend(skipped);
-        add_skipped(&mut part, &packed.skipped)?;
-        let owner = FolderId {
-            home: record.home,
-            account,
-            job: Some(record.job),
-            digest: Digest::default(),
-        };
-        part.folder = Some(packed.folder(owner));
-        Ok(PackedPart { number: waiting.number, part, source: Some(Arc::new(packed)) })
+        add_skipped(part, &packed.skipped)?;
+        Ok(packed)
     }
 
     async fn send_to_any(&self, packed: &PackedPart) -> Result<(), Fault> {
@@ -188,13 +219,9 @@ fn add_skipped(part: &mut Part, skipped: &[Skipped]) -> Result<(), Fault> {
     if skipped.is_empty() {
         return Ok(());
     }
-    let note = skipped_note(skipped);
     if part.kind == PartKind::Checkpoint {
-        return Err(Fault::new(FaultCode::Internal, note));
+        return Err(Fault::new(FaultCode::Internal, skipped_note(skipped)));
     }
     part.is_incomplete |= skipped.iter().any(|it| matches!(it.reason, SkipReason::Unreadable(_)));
-    if part.note.is_empty() {
-        part.note = short_note(&note);
-    }
     Ok(())
 }
