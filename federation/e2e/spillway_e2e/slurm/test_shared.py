@@ -208,7 +208,8 @@ class Options(SharedTest):
         ada = User(site, "ada")
         job = ada.run("job", "run", "-o", "name", "--nodes=2", "--gpus-per-node=1", "--", "true").strip()
         self.assertEqual(ada.wait(job)["state"], "refused")
-        self.assertIn("PartitionNodeLimit", ada.why(job))
+        # Slurm gives either reason for such a job.
+        self.assertRegex(ada.why(job), "PartitionNodeLimit|PartitionConfig")
 
     def check_no_orphans(self, site: Site) -> None:
         ada = User(site, "ada")
