@@ -4,7 +4,7 @@ import json
 import re
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from spillway_e2e.browser.api import Caller
 from spillway_e2e.browser.sign_on import answer_provider, start_provider, write_secret
 from spillway_e2e.browser.sites import WebServer, add_node, add_store, add_user, controllers_killed, running_site
 from spillway_e2e.browser.test_screens import check_both_themes
@@ -243,6 +244,18 @@ def check_sign_out(tab: Page, portal: Portal) -> None:
 def test_signing_out_ends_open_streams(tab: Page, secure: Portal, ada: Member) -> None:
     enter(tab, secure.address("chat"), ada)
     check_sign_out(tab, secure)
+
+
+def test_the_streams_of_a_token_do_not_prevent_its_sign_out(tab: Page, plain: Portal, ada: Member) -> None:
+    enter(tab, plain.address("chat"), ada)
+    tab.evaluate(OPEN_STREAM, {})
+    page = second_tab(tab, plain.url + "/tokens")
+    caller = Caller(plain.url, ada.token)
+    with ExitStack() as held:
+        streams = [held.enter_context(closing(caller.begin("/events"))) for _ in range(257)]
+        assert 503 in [stream.getresponse().status for stream in streams]
+        page.get_by_role("button", name="Sign out").click()
+        expect(tab.locator("body")).to_contain_text("stream aborted")
 
 
 def test_single_sign_on_returns_to_the_link(tab: Page, plain: Portal, home: Site) -> None:
