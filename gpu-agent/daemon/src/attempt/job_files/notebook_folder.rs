@@ -146,9 +146,10 @@ impl FolderListing {
 
     /// They would exceed the disk limit of every later start.
     fn leave_out_deep_entries(&mut self) {
-        let is_deep =
-            |it: &mut ScannedEntry| path::components(&it.entry.path.0).count() >= DEPTH_MAX;
-        for ScannedEntry { entry, .. } in self.entries.extract_if(.., is_deep) {
+        let deep = self
+            .entries
+            .extract_if(.., |it| path::components(&it.entry.path.0).count() >= DEPTH_MAX);
+        for ScannedEntry { entry, .. } in deep {
             let reason = SkipReason::Unreadable("it is nested too deep".into());
             self.left_out.push(Skipped { path: entry.path.0, reason });
         }
