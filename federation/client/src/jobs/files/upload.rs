@@ -265,19 +265,20 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(root.path().join("a/b/c")).unwrap();
         let whole = LocalFolder::scan(root.path(), &Unobserved).unwrap().memory_bytes();
-        let fits = |inputs: &[&str]| {
-            let uploads = inputs.iter().map(|from| Upload {
-                from: (*from).into(),
-                to: String::new(),
-                folder: None,
-                file_name: String::new(),
-            });
-            let files = FileSpec { uploads: uploads.collect(), ..FileSpec::default() };
-            let spec = JobSpec { files: Some(Box::new(files)), ..JobSpec::sample() };
-            PendingUploads::in_archive(&spec, root.path(), whole, &Unobserved).is_ok()
-        };
-        assert!(fits(&[".", "."]));
-        assert!(!fits(&[".", "a"]));
+        assert!(fits(root.path(), whole, &[".", "."]));
+        assert!(!fits(root.path(), whole, &[".", "a"]));
+    }
+
+    fn fits(root: &Path, memory_max: u64, inputs: &[&str]) -> bool {
+        let uploads = inputs.iter().map(|from| Upload {
+            from: (*from).into(),
+            to: String::new(),
+            folder: None,
+            file_name: String::new(),
+        });
+        let files = FileSpec { uploads: uploads.collect(), ..FileSpec::default() };
+        let spec = JobSpec { files: Some(Box::new(files)), ..JobSpec::sample() };
+        PendingUploads::in_archive(&spec, root, memory_max, &Unobserved).is_ok()
     }
 
     fn warnings(from: &Path, to: &str, output: &str) -> Vec<String> {
