@@ -96,9 +96,9 @@ JOB
     ((ended == thousands * 1000)) || echo "only $ended of them were submitted and finished" >&2
 }
 
-if hash slurmctld slurmdbd mariadbd 2>/dev/null; then
+if hash slurmctld slurmdbd slurmrestd mariadbd 2>/dev/null; then
     measure_slurm
 else
-    echo "Slurm     skipped: install the packages that slurm.sh names"
+    echo "Slurm     skipped: .ci/install slurm installs it"
 fi
 measure_spillway
