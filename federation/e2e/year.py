@@ -39,6 +39,8 @@ TIMEOUT = "--timeout=60s"
 TERMS = ("--node-lease=15s", "--loan-term=30s")
 # Certificates are looked at every ten seconds, and live for 90 days.
 DAY_SECONDS_MIN = 0.4
+# faketime compares whole seconds, so its cache of one second lasts for up to two.
+CLOCK_CACHE_SECONDS = 2.1
 
 # A leader puts no job away before it has led for as long as they stay.
 ENDED_JOBS = "[ended_jobs]\nkeep = 2000\nmin_age_seconds = 60\narchive_max_mib = 32\n"
@@ -137,8 +139,8 @@ class Year(Site):
 
     def new_node(self, site: Site, name: str = "") -> None:
         machine = self.new_machine("n")
-        # A program sees its clock move within a second, and a token is good for less than a day.
-        time.sleep(1.5)
+        # A token from a controller that still sees the previous day would have expired.
+        time.sleep(CLOCK_CACHE_SECONDS)
         site.add_node(name or machine, f"--metrics={self.hosts[machine]}:7081")
 
     def unfinished(self) -> int:
