@@ -14,6 +14,8 @@ from spillway_e2e.network_checks.lab import FAULTS, NODES, LinkLab, busy_cpus, e
 
 shared_lab = functools.cache(LinkLab)
 COMMAND_NODES = NODES[:4]
+# The processors limit a good link. This is below a quarter of its rate on a busy machine too.
+SLOW_RATE = "200mbit"
 
 
 def not_passed(rows: dict[str, Any]) -> dict[str, str]:
@@ -30,7 +32,8 @@ class LinkTest(unittest.TestCase):
 class Exchange(LinkTest):
     def test_each_fault_is_named_and_a_pass_returns_the_node(self) -> None:
         details = {"slow": "was slow", "one-way": "cannot connect", "lossy": "to n3", "mtu": "MTU of 9000"}
-        for name, fault in FAULTS.items():
+        faults = FAULTS | {"slow": functools.partial(LinkLab.slow, rate=SLOW_RATE)}
+        for name, fault in faults.items():
             with self.subTest(name):
                 with fault(self.lab, "n3"):
                     rows = self.lab.check()
@@ -51,7 +54,7 @@ class Exchange(LinkTest):
             self.assertEqual(not_passed(self.lab.check()), {})
 
     def test_a_gang_gets_a_replacement_without_a_retry(self) -> None:
-        with self.lab.slow("n2"):
+        with self.lab.slow("n2", SLOW_RATE):
             job = self.lab.run_gang_with("n2", self.site)
         self.assertTrue(self.lab.has_replaced(job, "n2"), job)
 
