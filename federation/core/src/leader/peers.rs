@@ -19,7 +19,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode, FaultDetail};
-use specs::id::{HeartbeatSeq, Revision, SiteId};
+use specs::id::{GrantId, HeartbeatSeq, Revision, SiteId};
 use specs::job::OnPartition;
 use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis, Timestamp};
@@ -67,6 +67,8 @@ struct IdleTimer {
     /// The most verified proofs that the grant has had. A higher number restarts the timer: the
     /// proofs of thousands of GPUs take longer than it runs.
     proofs: usize,
+    /// The host's newest grant when the timer started.
+    newest_grant: Option<GrantId>,
 }
 
 /// One peer in its two roles.
@@ -287,14 +289,25 @@ impl Peers {
             .map(|(key, grant)| (key.clone(), grant.recalled))
             .collect();
         self.idle_since.retain(|key, _| idle.contains_key(key));
-        for (key, is_recalled) in idle {
-            let proofs = state.held.get(&key).map_or(0, |grant| grant.proofs.len());
-            let restarted = IdleTimer { since: now, proofs };
+        let newest = newest_by_host(state.held.iter().map(|(key, _)| key));
+        for key in idle.keys() {
+            let proofs = state.held.get(key).map_or(0, |grant| grant.proofs.len());
+            let newest_grant = newest.get(&key.host).copied();
+            let restarted = IdleTimer { since: now, proofs, newest_grant };
             let timer = self.idle_since.entry(key.clone()).or_insert(restarted);
             if proofs > timer.proofs {
                 *timer = restarted;
             }
-            let is_due = is_recalled || now.since(timer.since) >= grant_idle;
+        }
+        let unexpired = self.idle_since.iter().filter(|(_, it)| now.since(it.since) < grant_idle);
+        let newest_unexpired = newest_by_host(unexpired.map(|(key, _)| key));
+        for (key, is_recalled) in idle {
+            let timer = &self.idle_since[&key];
+            // An unused grant that arrived later may complete an elastic gang on this one. If
+            // each expired alone and was granted again, the gang would never have all of them.
+            let is_extended = newest_unexpired.get(&key.host).copied() > timer.newest_grant;
+            let limit = if is_extended { grant_idle.times(2) } else { grant_idle };
+            let is_due = is_recalled || now.since(timer.since) >= limit;
             // Loans on other grants may use the CPU and memory that this one carries.
             if is_due && !resources::is_drawn(state, &key) {
                 let command = ReturnGrant { peer: key.host, grant: key.grant };
@@ -336,6 +349,13 @@ fn is_claimed(claims: &[RepairClaim], key: &BorrowedGrantKey, grant: &BorrowedGr
     let mut at_host = claims.iter().filter(|claim| claim.peer.as_ref() == Some(&key.host));
     !grant.recalled
         && at_host.any(|claim| grant.slots.iter().any(|slot| claim.held.contains(&slot.node)))
+}
+
+/// The keys must be in ascending order.
+fn newest_by_host<'a>(
+    keys: impl Iterator<Item = &'a BorrowedGrantKey>,
+) -> BTreeMap<&'a SiteId, GrantId> {
+    keys.map(|key| (&key.host, key.grant)).collect()
 }
 
 /// This site as a host.

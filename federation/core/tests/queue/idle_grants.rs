@@ -1,6 +1,6 @@
-//! A host reclaims idle granted GPUs for its own jobs.
+//! Idle granted GPUs: a host reclaims them for its own jobs, and a home returns them.
 
-use federation_core::{GrantPart, ReclaimGpus, Reply, job_view};
+use federation_core::{CancelJob, Command, GrantPart, ReclaimGpus, Reply, job_view};
 use specs::codec::OrDefault;
 use specs::id::{GpuIndex, GrantId, JobId};
 use specs::job::{JobSpec, NodeRequirements};
@@ -9,7 +9,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::Cause;
 use specs::wire::client::JobState;
 
-use crate::common::{Site, job};
+use crate::common::{Site, elastic_gang, job};
 
 const KNOWN: ClusterVersion = ClusterVersion::ENDINGS;
 
@@ -181,7 +181,7 @@ fn a_gpu_with_a_guest_is_never_reclaimed() {
     let grant = grant.id;
     let gpus = (0..8).map(GpuIndex).collect();
     let part = GrantPart { grant, node: "g1".parse().unwrap(), gpus };
-    let reclaim = |parts| federation_core::Command::ReclaimGpus(ReclaimGpus { parts });
+    let reclaim = |parts| Command::ReclaimGpus(ReclaimGpus { parts });
     assert!(matches!(giga.apply(reclaim(vec![part.clone()])), Reply::NoOp(_)));
     let unknown = GrantPart { grant: GrantId(99), ..part };
     assert!(matches!(giga.apply(reclaim(vec![unknown])), Reply::NoOp(_)));
@@ -244,4 +244,53 @@ fn a_job_that_can_spill_does_not_preempt() {
     berlin.submit(40, JobSpec { priority: 90, ..job("acme", 1, 1) });
     exchange(&mut berlin, &mut giga, 24);
     assert!(berlin.state.leases.values().any(|lease| lease.stop.is_some()));
+}
+
+/// Like [`sites`], with elastic jobs and nodes of two GPUs.
+fn sites_with_small_nodes(nodes: u32) -> (Site, Site) {
+    let (mut berlin, mut giga) = sites(ClusterVersion::ELASTIC, 0);
+    berlin.raise_to(ClusterVersion::ELASTIC);
+    for nth in 1..=nodes {
+        giga.add_node(&format!("g{nth}"), "b200", 2);
+    }
+    (berlin, giga)
+}
+
+#[test]
+fn an_elastic_gang_starts_on_grants_that_expire_one_after_the_other() {
+    const NODES: u32 = 32;
+    let (mut berlin, mut giga) = sites_with_small_nodes(NODES);
+    let small_jobs = 100..100 + u128::from(NODES);
+    for id in small_jobs.clone() {
+        berlin.submit(id, job("acme", 1, 2));
+        exchange(&mut berlin, &mut giga, 8);
+    }
+    assert_eq!(giga.state.grants.len(), NODES as usize);
+    for id in small_jobs {
+        giga.finish_guest(id);
+        exchange(&mut berlin, &mut giga, 2);
+    }
+    berlin.submit(2, JobSpec { gpus_per_node: GpuCount(2), ..elastic_gang(NODES, 2 * NODES) });
+    exchange(&mut berlin, &mut giga, 600);
+    assert_eq!(berlin.holding([2]), [2]);
+}
+
+#[test]
+fn later_grants_at_most_double_the_time_that_a_grant_is_idle() {
+    let (mut berlin, mut giga) = sites_with_small_nodes(16);
+    let mut has_first_grant = Vec::new();
+    // About every 19 s, a larger gang brings a further grant, and is cancelled before it is placed.
+    for (grant, nodes) in (1..).zip([1, 2, 4, 8]) {
+        let id = 10 + u128::from(nodes);
+        berlin.submit(id, job("acme", nodes, 2));
+        let is_granted = (0..8).any(|_| {
+            exchange(&mut berlin, &mut giga, 1);
+            giga.state.grants.contains(&GrantId(grant))
+        });
+        assert!(is_granted, "{nodes} nodes");
+        berlin.apply(Command::CancelJob(CancelJob { job: JobId(id), at: berlin.wall() }));
+        exchange(&mut berlin, &mut giga, 36);
+        has_first_grant.push(giga.state.grants.contains(&GrantId(1)));
+    }
+    assert_eq!(has_first_grant, [true, true, true, false]);
 }
