@@ -196,7 +196,8 @@ fn idle_milli(state: &State, node: &Node) -> u64 {
 fn working_milli(node: &Node) -> u64 {
     let working = node.gpus.iter().filter(|gpu| {
         let state = gpu.condition.as_ref().map(|condition| condition.state);
-        gpu.withheld.is_none() && !matches!(state, Some(GpuState::Quarantined | GpuState::Suspect))
+        gpu.withheld.is_none()
+            && !matches!(state, Some(GpuState::Quarantined | GpuState::Rma | GpuState::Suspect))
     });
     working.count() as u64 * 1_000
 }
