@@ -346,7 +346,11 @@ impl World {
                 if submit.spec.is_notebook() && fault.code == FaultCode::Conflict {
                     return self.stop_notebook(site);
                 }
-                if workflows::is_final_refusal(&submit.spec, &fault) {
+                // An upload has one copy while the other stores are down.
+                let has_lost_upload = fault.code == FaultCode::NotFound
+                    && self.files.oracle.damaged.contains(&site)
+                    && submit.spec.files.as_ref().is_some_and(|files| !files.uploads.is_empty());
+                if has_lost_upload || workflows::is_final_refusal(&submit.spec, &fault) {
                     client.pending.remove(&number);
                     client.calls.retain(|_, asked| *asked != number);
                 }

@@ -23,7 +23,7 @@ pub(crate) struct FileOracle {
     /// The sites that keep two copies.
     pub(crate) replicating: BTreeSet<usize>,
     /// The sites at which a store has lost its disk.
-    pub(super) damaged: BTreeSet<usize>,
+    pub(crate) damaged: BTreeSet<usize>,
     /// The folders whose senders were told that they have two copies.
     pub(super) confirmed: BTreeSet<FolderId>,
     /// The jobs that have had a checkpoint with two copies.
