@@ -9,7 +9,7 @@ use specs::id::LeaseId;
 use specs::wire::agent::{AttemptReport, Cause, Ending, Outcome};
 
 use super::BrokenProperties;
-use crate::world::oracle::has_exited;
+use crate::world::oracle::{Truth, has_exited};
 use crate::world::{NodeRef, World};
 
 const KEPT: &str = "S3: finished work is kept";
@@ -65,18 +65,11 @@ fn is_loss(outcome: Option<&Outcome>) -> bool {
 /// Records the gangs that failed because they lost a node or were evicted.
 pub(crate) fn note_losses(world: &mut World, site: usize, command: &Command) {
     if let Command::RecordGpuFault(it) = command {
-        note_loss(world, site, it.fault.lease);
+        world.oracle.lost_leases.insert((site, it.fault.lease));
     }
     let Command::RecordParts(it) = command else { return };
     for report in it.attempts.iter().filter(|report| is_loss(report.outcome.as_ref())) {
-        note_loss(world, site, report.lease);
-    }
-}
-
-fn note_loss(world: &mut World, site: usize, lease: LeaseId) {
-    let Some(known) = world.oracle.leases.get(&(site, lease)) else { return };
-    if let Some(truth) = world.oracle.truth.get_mut(&(known.job, known.epoch)) {
-        truth.is_lost = true;
+        world.oracle.lost_leases.insert((site, report.lease));
     }
 }
 
@@ -115,7 +108,7 @@ fn nothing_was_finished(world: &World, job: &Job) -> BrokenProperties {
     let mut found = BrokenProperties::new();
     for attempt in job.attempts.iter().filter(|it| it.epoch < job.epoch) {
         let truth = world.oracle.truth.get(&(job.id, attempt.epoch));
-        if !truth.is_some_and(crate::world::oracle::Truth::has_exited) {
+        if !truth.is_some_and(Truth::has_exited) {
             continue;
         }
         let ending = attempt.outcome.as_ref().map(|it| it.ending);
@@ -170,8 +163,9 @@ pub(crate) fn on_forget(world: &World, at: NodeRef, report: &AttemptReport) -> B
         return BrokenProperties::new();
     };
     let truth = world.oracle.truth.get(&(known.job, known.epoch));
+    let is_lost = world.oracle.lost_leases.contains(&(at.site, report.lease));
     // A gang is finished only as a whole.
-    let finished = has_exited(report) && truth.is_some_and(|it| it.has_exited() && !it.is_lost);
+    let finished = has_exited(report) && truth.is_some_and(Truth::has_exited) && !is_lost;
     // A removed node's results are discarded with it, and a gang's result needs those of all nodes.
     let removed = &world.oracle.retired;
     if removed.contains(&at)

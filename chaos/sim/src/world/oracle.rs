@@ -38,8 +38,6 @@ pub(crate) struct Truth {
     pub(crate) first_node: Option<NodeRef>,
     /// Exit codes of the parts that exited.
     pub(crate) exits: BTreeMap<NodeRef, i32>,
-    /// The site has committed that a part failed because of a lost node: nothing was finished.
-    pub(crate) is_lost: bool,
 }
 
 impl Truth {
@@ -88,6 +86,9 @@ pub(crate) struct Oracle {
     /// The attempt of each lease, by site.
     pub(crate) leases: BTreeMap<(usize, LeaseId), KnownAttempt>,
     pub(crate) truth: BTreeMap<(JobId, Epoch), Truth>,
+    /// The leases for which a site has committed the loss of a node or a GPU, even before their
+    /// start. They have finished nothing.
+    pub(crate) lost_leases: BTreeSet<(usize, LeaseId)>,
     /// Jobs whose submission was acknowledged, and where.
     pub(crate) acknowledged: BTreeMap<JobId, usize>,
     /// Admitted jobs that have not ended, and where.
