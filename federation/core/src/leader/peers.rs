@@ -12,16 +12,16 @@ mod proof_requests;
 mod sized_classes;
 mod withdraw_loans;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode, FaultDetail};
-use specs::id::{GrantId, HeartbeatSeq, Revision, SiteId};
+use specs::id::{HeartbeatSeq, Revision, SiteId};
 use specs::job::OnPartition;
-use specs::site::PeeringStage;
+use specs::site::{PeeringStage, Terms};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::usage::{BilledAttempt, GpuLoad, GuestUsage};
 use specs::wire::agent::{LeaseValidity, ValidityKind};
@@ -67,8 +67,6 @@ struct IdleTimer {
     /// The most verified proofs that the grant has had. A higher number restarts the timer: the
     /// proofs of thousands of GPUs take longer than it runs.
     proofs: usize,
-    /// The host's newest grant when the timer started.
-    newest_grant: Option<GrantId>,
 }
 
 /// One peer in its two roles.
@@ -78,6 +76,8 @@ struct TrackedPeer {
     home: TrackedHome,
     departure: DepartureTimers,
     usage: UsageExchange,
+    /// True if the last demand sent to this host was also for a waiting elastic gang.
+    has_elastic_demand: bool,
 }
 
 specs::collections!(TrackedPeer: host, home, usage);
@@ -225,7 +225,10 @@ impl Peers {
         demand: Vec<Demand>,
         bytes_max: usize,
     ) -> Option<PeerOrders> {
-        let orders = self.entry(&report.host).host.orders(now, state, report, demand, bytes_max)?;
+        let peer = self.entry(&report.host);
+        peer.has_elastic_demand =
+            demand.iter().any(|it| it.elastic.is_some() && !it.is_for_growth());
+        let orders = peer.host.orders(now, state, report, demand, bytes_max)?;
         if !orders.hold {
             self.unsent_loans.mark_sent(state, &report.host);
         }
@@ -277,7 +280,6 @@ impl Peers {
         prefetches: &Prefetches,
         commands: &mut Vec<Command>,
     ) {
-        let grant_idle = state.terms().grant_idle;
         let idle: BTreeMap<BorrowedGrantKey, bool> = state
             .held
             .iter()
@@ -289,31 +291,41 @@ impl Peers {
             .map(|(key, grant)| (key.clone(), grant.recalled))
             .collect();
         self.idle_since.retain(|key, _| idle.contains_key(key));
-        let newest = newest_by_host(state.held.iter().map(|(key, _)| key));
         for key in idle.keys() {
             let proofs = state.held.get(key).map_or(0, |grant| grant.proofs.len());
-            let newest_grant = newest.get(&key.host).copied();
-            let restarted = IdleTimer { since: now, proofs, newest_grant };
+            let restarted = IdleTimer { since: now, proofs };
             let timer = self.idle_since.entry(key.clone()).or_insert(restarted);
             if proofs > timer.proofs {
                 *timer = restarted;
             }
         }
-        let unexpired = self.idle_since.iter().filter(|(_, it)| now.since(it.since) < grant_idle);
-        let newest_unexpired = newest_by_host(unexpired.map(|(key, _)| key));
+        let expired = self.expired_grants(now, &state.terms());
         for (key, is_recalled) in idle {
-            let timer = &self.idle_since[&key];
-            // An unused grant that arrived later may complete an elastic gang on this one. If
-            // each expired alone and was granted again, the gang would never have all of them.
-            let is_extended = newest_unexpired.get(&key.host).copied() > timer.newest_grant;
-            let limit = if is_extended { grant_idle.times(2) } else { grant_idle };
-            let is_due = is_recalled || now.since(timer.since) >= limit;
+            let is_due = is_recalled || expired.contains(&key);
             // Loans on other grants may use the CPU and memory that this one carries.
             if is_due && !resources::is_drawn(state, &key) {
                 let command = ReturnGrant { peer: key.host, grant: key.grant };
                 commands.push(Command::ReturnGrant(command));
             }
         }
+    }
+
+    /// The borrowed grants that have been idle for too long.
+    ///
+    /// A host grants an elastic gang only the GPUs that the idle grants lack. If those expired in
+    /// turn and were granted again, the gang would never have all of them. So while it waits, they
+    /// outlast the host's next report, and expire together unless that doubles their time.
+    fn expired_grants(&self, now: Instant, terms: &Terms) -> BTreeSet<&BorrowedGrantKey> {
+        let gang_limit = terms.grant_idle.max(terms.suspect_peer_after);
+        let recent = self.idle_since.iter().filter(|(_, it)| now.since(it.since) < gang_limit);
+        let hosts_of_recent: BTreeSet<&SiteId> = recent.map(|(key, _)| &key.host).collect();
+        let expired = self.idle_since.iter().filter(|(key, timer)| {
+            let is_extended = hosts_of_recent.contains(&key.host)
+                && self.tracked.get(&key.host).is_some_and(|peer| peer.has_elastic_demand);
+            let limit = if is_extended { gang_limit.times(2) } else { terms.grant_idle };
+            now.since(timer.since) >= limit
+        });
+        expired.map(|(key, _)| key).collect()
     }
 
     /// True if the idle timer of a borrowed grant runs.
@@ -349,13 +361,6 @@ fn is_claimed(claims: &[RepairClaim], key: &BorrowedGrantKey, grant: &BorrowedGr
     let mut at_host = claims.iter().filter(|claim| claim.peer.as_ref() == Some(&key.host));
     !grant.recalled
         && at_host.any(|claim| grant.slots.iter().any(|slot| claim.held.contains(&slot.node)))
-}
-
-/// The keys must be in ascending order.
-fn newest_by_host<'a>(
-    keys: impl Iterator<Item = &'a BorrowedGrantKey>,
-) -> BTreeMap<&'a SiteId, GrantId> {
-    keys.map(|key| (&key.host, key.grant)).collect()
 }
 
 /// This site as a host.

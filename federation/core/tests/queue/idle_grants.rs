@@ -1,6 +1,6 @@
 //! Idle granted GPUs: a host reclaims them for its own jobs, and a home returns them.
 
-use federation_core::{CancelJob, Command, GrantPart, ReclaimGpus, Reply, job_view};
+use federation_core::{Command, GrantPart, ReclaimGpus, Reply, job_view};
 use specs::codec::OrDefault;
 use specs::id::{GpuIndex, GrantId, JobId};
 use specs::job::{JobSpec, NodeRequirements};
@@ -246,51 +246,49 @@ fn a_job_that_can_spill_does_not_preempt() {
     assert!(berlin.state.leases.values().any(|lease| lease.stop.is_some()));
 }
 
-/// Like [`sites`], with elastic jobs and nodes of two GPUs.
-fn sites_with_small_nodes(nodes: u32) -> (Site, Site) {
+/// Like [`sites`], with elastic jobs and nodes of two GPUs. Each has its own grant, and runs one of
+/// the guests from 100 on.
+fn sites_with_a_grant_per_node(nodes: u32) -> (Site, Site) {
     let (mut berlin, mut giga) = sites(ClusterVersion::ELASTIC, 0);
     berlin.raise_to(ClusterVersion::ELASTIC);
-    for nth in 1..=nodes {
+    for nth in 0..nodes {
         giga.add_node(&format!("g{nth}"), "b200", 2);
     }
+    for nth in 0..nodes {
+        berlin.submit(100 + u128::from(nth), job("acme", 1, 2));
+        exchange(&mut berlin, &mut giga, 8);
+    }
+    assert_eq!(giga.state.grants.len(), nodes as usize);
     (berlin, giga)
 }
 
 #[test]
 fn an_elastic_gang_starts_on_grants_that_expire_one_after_the_other() {
-    const NODES: u32 = 32;
-    let (mut berlin, mut giga) = sites_with_small_nodes(NODES);
-    let small_jobs = 100..100 + u128::from(NODES);
-    for id in small_jobs.clone() {
-        berlin.submit(id, job("acme", 1, 2));
-        exchange(&mut berlin, &mut giga, 8);
-    }
-    assert_eq!(giga.state.grants.len(), NODES as usize);
-    for id in small_jobs {
+    let (mut berlin, mut giga) = sites_with_a_grant_per_node(32);
+    for id in 100..132 {
         giga.finish_guest(id);
         exchange(&mut berlin, &mut giga, 2);
     }
-    berlin.submit(2, JobSpec { gpus_per_node: GpuCount(2), ..elastic_gang(NODES, 2 * NODES) });
-    exchange(&mut berlin, &mut giga, 600);
+    berlin.submit(2, JobSpec { gpus_per_node: GpuCount(2), ..elastic_gang(32, 64) });
+    exchange(&mut berlin, &mut giga, 60);
     assert_eq!(berlin.holding([2]), [2]);
 }
 
 #[test]
-fn later_grants_at_most_double_the_time_that_a_grant_is_idle() {
-    let (mut berlin, mut giga) = sites_with_small_nodes(16);
-    let mut has_first_grant = Vec::new();
-    // About every 19 s, a larger gang brings a further grant, and is cancelled before it is placed.
-    for (grant, nodes) in (1..).zip([1, 2, 4, 8]) {
-        let id = 10 + u128::from(nodes);
-        berlin.submit(id, job("acme", nodes, 2));
-        let is_granted = (0..8).any(|_| {
-            exchange(&mut berlin, &mut giga, 1);
-            giga.state.grants.contains(&GrantId(grant))
+fn a_waiting_elastic_gang_at_most_doubles_the_time_that_a_grant_is_idle() {
+    for (has_gang, expected) in
+        [(false, [true, false, false, false]), (true, [true, true, true, false])]
+    {
+        let (mut berlin, mut giga) = sites_with_a_grant_per_node(5);
+        if has_gang {
+            berlin.submit(2, JobSpec { gpus_per_node: GpuCount(2), ..elastic_gang(5, 10) });
+        }
+        // A further grant becomes idle every 18 s.
+        let has_first_grant = [100, 101, 102, 103].map(|id| {
+            giga.finish_guest(id);
+            exchange(&mut berlin, &mut giga, 36);
+            giga.state.grants.contains(&GrantId(1))
         });
-        assert!(is_granted, "{nodes} nodes");
-        berlin.apply(Command::CancelJob(CancelJob { job: JobId(id), at: berlin.wall() }));
-        exchange(&mut berlin, &mut giga, 36);
-        has_first_grant.push(giga.state.grants.contains(&GrantId(1)));
+        assert_eq!(has_first_grant, expected);
     }
-    assert_eq!(has_first_grant, [true, true, true, false]);
 }
