@@ -2,7 +2,7 @@
 
 use federation_core::{Command, Job, State, job_state};
 use specs::version::ClusterVersion;
-use specs::wire::agent::Cause;
+use specs::wire::agent::{Cause, Outcome};
 
 use super::BrokenProperties;
 
@@ -34,6 +34,18 @@ fn is_charged(job: &Job, next: &Job) -> bool {
     if outcome.is_own() && outcome.cause() != Some(Cause::Restarted) {
         return false;
     }
-    let may_end = job.cancel || job.kept.is_some() || job.spec().reservation.is_some();
+    let may_end = job.cancel
+        || job.kept.is_some()
+        || has_late_result(job, next)
+        || job.spec().reservation.is_some();
     next.losses > job.losses || (next.has_ended() && !may_end)
+}
+
+/// One report of a host can bring the result of an earlier attempt, and the end of the current one.
+fn has_late_result(job: &Job, next: &Job) -> bool {
+    let mut earlier =
+        job.attempts.iter().zip(&next.attempts).filter(|(it, _)| it.epoch < job.epoch);
+    earlier.any(|(before, after)| {
+        before.outcome != after.outcome && after.outcome.as_ref().is_some_and(Outcome::is_own)
+    })
 }
