@@ -1,6 +1,8 @@
 //! The failure of a gang: through its own error, or through the loss of a node.
 
-use federation_core::{AttemptKey, PreemptJobs};
+use federation_core::{AttemptKey, PreemptJobs, StopReason};
+use specs::job::setup::SetupStep;
+use specs::wire::agent::Cause;
 
 use super::*;
 
@@ -77,4 +79,24 @@ fn an_error_beside_a_lost_node_costs_a_retry() {
     let attempts = &site.state.jobs.get(&JobId(1)).unwrap().attempts;
     let outcome = attempts[0].outcome.as_ref().unwrap();
     assert!(outcome.detail.contains("n02 was lost"), "{outcome:?}");
+}
+
+#[test]
+fn a_failed_setup_step_of_a_worker_stops_the_gang_beside_a_silent_node() {
+    let mut site = builder("berlin").version(ClusterVersion::DATA).build();
+    for node in ["n1", "n2"] {
+        site.start_agent(node, 1);
+    }
+    let mut spec = JobSpec {
+        setup: Some(Box::new(SetupStep { command: vec!["false".into()] })),
+        ..gang(2, 1)
+    };
+    spec.launch.0.ends_with_first = true;
+    assert!(matches!(site.submit(1, spec), Reply::Jobs { .. }));
+    site.poll();
+    site.advance(site.state.terms().suspect_node_after.times(2));
+    site.heartbeat("n2", 1, 1, vec![ended(1, Outcome::exited(1, 0).by(Cause::Setup))]);
+    let lease = site.state.leases.values().next().unwrap();
+    assert!(lease.parts[1].outcome.is_some());
+    assert_eq!(lease.stop, Some(StopReason::Gang));
 }

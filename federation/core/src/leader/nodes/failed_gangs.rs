@@ -64,6 +64,10 @@ impl FailedGangs {
             if !is_error || lease.verdict.is_some() {
                 return true;
             }
+            // With another cause, a worker's exit would not stop the gang.
+            if outcome.cause() == Some(Cause::Setup) && is_running_worker(lease, node) {
+                return true;
+            }
             // The end of the lease names these causes.
             let is_stopped_for_other_reason =
                 lease.stop.is_some_and(|it| it != StopReason::Unsound);
@@ -109,6 +113,10 @@ impl FailedGangs {
             true
         });
     }
+}
+
+fn is_running_worker(lease: &Lease, node: &NodeId) -> bool {
+    lease.stop.is_none() && lease.spec.ends_with_first() && !lease.is_first(node)
 }
 
 /// True if the node returns from a silence in which it may have lost its gang. The other tasks may
