@@ -314,15 +314,17 @@ async fn report_once(
     if !leads_in(shared, term) {
         return Err(shared.not_leader());
     }
-    let report = shared.run_long(|| {
-        let mut report = shared.with_leader(|leader, now| leader.ask_peer(now, &state, peer))?;
-        report.iter_mut().try_for_each(|report| signatures::sign_report(shared, report))?;
-        Ok::<_, Fault>(report.as_ref().map(Message::encode))
-    });
+    let report =
+        shared.run_long(|| shared.with_leader(|leader, now| leader.ask_peer(now, &state, peer)));
     let Some(mut report) = report? else {
         recovery::announce(shared, &state, peer).await?;
         return Ok(false);
     };
+    let reported = report.revision;
+    let mut report = shared.run_long(move || {
+        signatures::sign_report(shared, &mut report)?;
+        Ok::<_, Fault>(report.encode())
+    })?;
     list_exchange::append_to_report(&state, peer, &mut report);
     peer_keys::append_to_report(shared, &state, peer, &mut report);
     let answer = sender.send(shared, peer, report).await;
@@ -351,7 +353,6 @@ async fn report_once(
     }
     if let Err(fault) = &orders {
         let at = shared.env.clock.wall();
-        let reported = state.revision;
         shared
             .with_leader(|leader, _| leader.handle_peer_fault(at, &state, peer, reported, fault))?;
     }

@@ -461,6 +461,8 @@ specs::message! {
         /// The revision or lease id that an agent or a peer knows, and that the log lacks.
         2 => known: u64,
         3 => at: Timestamp,
+        /// The epochs of open jobs depend on `at`. Absent below [`ClusterVersion::COPIES`].
+        1910 => epochs_follow_clock: bool,
     }
 
     /// Promises GPUs to a home.
@@ -527,6 +529,8 @@ specs::message! {
 
     pub struct SuspectPeer {
         1 => peer: SiteId,
+        /// The peer may still prove a rollback. Absent below [`ClusterVersion::COPIES`].
+        1911 => pins_revision: bool,
     }
 
     pub struct ClearPeerSuspicion {

@@ -339,7 +339,6 @@ impl Leader {
         if state.recovering.is_some() || self.rollback.is_rolled_back(state) {
             return None;
         }
-        self.rollback.record_report_to(home, state.revision);
         let capacity = self.indexes.class_capacity(state);
         let mut report = self.peers.begin_report(state, home, capacity)?;
         report.signals = self.own_signals(state);
@@ -356,7 +355,10 @@ impl Leader {
             self.scheduler.engines.guest_obstacles(state, home, demand, &mut self.indexes);
         let free = self.indexes.free_for_peers(state);
         report.outlook = self.scheduler.forecast(self.at, state, free);
-        Some(self.peers.finish_report(self.clock(now), state, &self.nodes, home, report))
+        let mut report =
+            self.peers.finish_report(self.clock(now), state, &self.nodes, home, report);
+        self.rollback.prepare_report(state, home, &mut report);
+        Some(report)
     }
 
     /// As a host: handles a home's answer. Returns the commands to commit.
@@ -405,7 +407,7 @@ impl Leader {
         if is_check_due {
             self.poll_ended_allocations(clock, state, &mut commands);
             self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);
-            self.peers.poll_liveness(clock, state, &mut commands);
+            self.peers.poll_liveness(clock, state, &self.rollback, &mut commands);
             commands.extend(self.old_terms.poll(now, state));
             if self.files.stores.poll_liveness(now, state) {
                 self.scheduler.set_file_locations(self.files.locations());

@@ -16,7 +16,7 @@
 //! | others may know, from after the backup | the restore |
 //! | --- | --- |
 //! | revisions, ids of leases and grants | starts a new *era*: minutes since 1970, times 2^36 |
-//! | epochs of open jobs | skips to the next thousand beyond all that their retries allow |
+//! | epochs of open jobs | skips their retries, and one for each second since their submission |
 //! | ids of controllers | skips to the next thousand |
 //! | Unix user ids of accounts | skips a part of the pool's range |
 //! | a leader of a higher Raft term | numbers leaders by era and term |
@@ -48,15 +48,17 @@ use crate::command::{EndRecovery, Reply};
 use crate::state::metering::JournalRestore;
 use crate::state::restore::LastRestore;
 use crate::state::table::Table;
-use crate::state::{Controller, Ended, JobPhase, LAPSED_MAX, Queued, State};
+use crate::state::{Controller, Ended, Job, JobPhase, LAPSED_MAX, Queued, State};
 
 pub(crate) use super::era::{era, first_of_era};
 
 /// Eras are counted in minutes since 1970, so that two restores from one backup begin different
 /// eras.
 const ERA_MILLIS: u64 = 60_000;
-/// People read epochs and controller ids, so these only skip to the next multiple of this.
+/// People read epochs and controller ids, so these skip to a multiple of this, and have no eras.
 const ROUND: u64 = 1_000;
+/// About 32 years.
+const JOB_AGE_MAX: Millis = Millis(1_000_000_000_000);
 
 /// The inputs of a restore besides the backup.
 #[derive(Debug, Clone)]
@@ -86,6 +88,8 @@ pub struct RestoreSummary {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RestoreRules {
     pub(crate) epochs_jump: bool,
+    /// False for the recoveries in the logs of earlier releases.
+    pub(crate) epochs_follow_clock: bool,
     pub(crate) revision_jumps: bool,
     pub(crate) grants_jump: bool,
     pub(crate) leases_are_dissolved: bool,
@@ -96,6 +100,7 @@ pub(crate) struct RestoreRules {
 impl RestoreRules {
     pub(crate) const ALL: Self = Self {
         epochs_jump: true,
+        epochs_follow_clock: true,
         revision_jumps: true,
         grants_jump: true,
         leases_are_dissolved: true,
@@ -303,10 +308,8 @@ fn reset_jobs(
         }
         let spec = job.spec();
         if rules.epochs_jump {
-            // Each attempt but the last costs a retry or is requeued, so there were no more than these.
-            let requeues = super::retry::possible_requeues(version, job, at);
-            let most = u64::from(job.epoch.0) + u64::from(spec.retries) + requeues + 1;
-            job.epoch = Epoch(u32::try_from(round_up(most)).unwrap_or(u32::MAX));
+            let skipped = last_possible_epoch(version, job, at, rules);
+            job.epoch = Epoch(u32::try_from(skipped).unwrap_or(u32::MAX));
         }
         let (state, outcome) = if let Some(kept) = job.kept.take() {
             (JobState::Finished, *kept)
@@ -325,6 +328,27 @@ fn reset_jobs(
         ended.push(id);
     }
     ended
+}
+
+/// An upper bound for the epochs that the job has had since the backup.
+///
+/// The backup may precede an earlier restore, so the bound grows with the clock and does not depend
+/// on the backup. On average, a job has less than one attempt per second.
+fn last_possible_epoch(
+    version: ClusterVersion,
+    job: &Job,
+    at: Timestamp,
+    rules: RestoreRules,
+) -> u64 {
+    let epoch = u64::from(job.epoch.0);
+    let attempts = u64::from(job.spec().retries) + 1;
+    // A wrong clock must not use up all epochs.
+    let age = at.since(job.submitted_at).min(JOB_AGE_MAX);
+    let by_clock = round_up(attempts) + age.0 / 1_000;
+    if rules.epochs_follow_clock && by_clock > epoch {
+        return by_clock;
+    }
+    round_up(epoch + attempts + super::retry::possible_requeues(version, job, at))
 }
 
 /// Turns local leases into lapsed ones, so that a node can still report a result. No lease is sent

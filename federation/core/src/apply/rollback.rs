@@ -40,7 +40,9 @@ pub(crate) fn recover(state: &mut State, fx: &mut Effects, command: &RecoverFrom
     let request = controller.request.clone();
     let plan = RestorePlan { at: command.at, address, request };
     super::metering::lifecycle::handle_rollback(state, fx);
-    let (mut next, _) = restore::restore_after(state, &plan, RestoreRules::ALL, command.known);
+    let rules =
+        RestoreRules { epochs_follow_clock: command.epochs_follow_clock, ..RestoreRules::ALL };
+    let (mut next, _) = restore::restore_after(state, &plan, rules, command.known);
     next.agreed.controllers = state.controllers.clone();
     let head = &mut next.agreed.access.0;
     head.last_unrecorded_controller = state.access.last_unrecorded_controller;

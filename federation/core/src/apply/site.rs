@@ -135,6 +135,7 @@ fn insert_peer(state: &mut State, fx: &mut Effects, record: &PeerRecord) -> Resu
         suspicion: None,
         shows: false,
         moved: Revision(0),
+        is_revision_pinned: false,
         keys: OrDefault::default(),
     };
     super::peering::stages::handle_join(state, &mut peer);

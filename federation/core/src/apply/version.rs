@@ -16,7 +16,7 @@ use specs::id::Revision;
 use specs::version::{ClusterVersion, Versions};
 
 use super::{access, metering, quota, sized_classes, uid_pool};
-use crate::command::{Command, Reply, SetVersion};
+use crate::command::{Command, Reply, SetVersion, SuspectPeer};
 use crate::state::{State, TokenKind};
 
 /// The versions that this build supports. Every log begins at the first version and rises within
@@ -76,7 +76,7 @@ impl Command {
             | Self::ExpireGrant(_)
             | Self::RecordPeer(_)
             | Self::ReturnGrant(_)
-            | Self::SuspectPeer(_)
+            | Self::SuspectPeer(SuspectPeer { pins_revision: false, .. })
             | Self::ClearPeerSuspicion(_)
             | Self::ReclaimLoans(_)
             | Self::ApplyPeerOrders(_)
@@ -142,6 +142,8 @@ impl Command {
                 };
                 it.commands.iter().map(Self::since).fold(own, Ord::max)
             }
+            Self::SuspectPeer(_) => ClusterVersion::COPIES,
+            Self::RecoverFromRollback(it) if it.epochs_follow_clock => ClusterVersion::COPIES,
             Self::RecoverFromRollback(_) => ClusterVersion::USERS,
             Self::SetIsolation(_) | Self::RecordIsolation(_) => ClusterVersion::ISOLATION,
             Self::ReviewFailures(_) | Self::ClearNodeFailures(_) => ClusterVersion::ELASTIC,

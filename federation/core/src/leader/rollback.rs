@@ -12,7 +12,10 @@
 //!
 //! # Invariants
 //! * Numbers are compared with the state at the start of the reign. A log that has since grown past
-//!   them hides nothing.
+//!   them hides nothing. A home compares for itself, so reports to it have the revision of that state
+//!   until it answers.
+//! * A peer that is suspected before it answers is compared with the revision of that suspicion, also
+//!   after a restart.
 //! * Only the first exchange of a reign is evidence. A faulty sender therefore cannot cause a
 //!   recovery once it has been heard, and never at a site with several controllers.
 //! * A revision from a replaced key may be a thief's. It counts only if the key was replaced while a
@@ -28,6 +31,7 @@ use core::fmt;
 use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::id::{LeaseId, NodeId, Revision, SiteId};
 use specs::unit::{Instant, Timestamp};
+use specs::version::ClusterVersion;
 use specs::wire::agent::NodeReport;
 use specs::wire::client::Actor;
 use specs::wire::method::Method;
@@ -72,17 +76,21 @@ pub(super) struct RollbackWatch {
     /// The highest revision and lease id that an unheard witness can know without a rollback.
     last_revision: Revision,
     last_lease: LeaseId,
+    /// Replaces `last_revision` for the peers whose revision an earlier reign has pinned.
+    pinned: BTreeMap<SiteId, Revision>,
     /// The witnesses whose first exchange of this reign is still to come.
     unheard: BTreeSet<Witness>,
     /// The revision of the newest report to each home.
     reported: BTreeMap<SiteId, Revision>,
+    /// The first reported revision that each home cannot know from an earlier reign.
+    first_reported: BTreeMap<SiteId, Revision>,
     /// The cause of a recovery that has not been applied yet.
     evidence: Option<Evidence>,
     /// The latest claim that caused no recovery, until it is raised as an alarm.
     ignored: Option<Evidence>,
 }
 
-specs::collections!(RollbackWatch: unheard, reported);
+specs::collections!(RollbackWatch: pinned, unheard, reported, first_reported);
 
 impl Leader {
     /// Enables the detection of a rollback. `state` is the state at the start of the reign.
@@ -92,6 +100,9 @@ impl Leader {
         watch.era = Some(LeaderEra::of(state));
         watch.last_revision = state.revision;
         watch.last_lease = state.last_lease;
+        for peer in state.peers.keys() {
+            watch.pinned.extend(pinned_revision(state, peer).map(|it| (peer.clone(), it)));
+        }
         if state.controllers.len() == 1 {
             // A tenant controls the agent of a temporary node.
             let trusted = state.nodes.values().filter(|node| !node.is_temporary());
@@ -197,8 +208,8 @@ impl RollbackWatch {
         let host = Witness::Host(report.host.clone());
         let former = report.former.unwrap_or_default();
         self.examine_former(at, state, &host, former.obeyed);
-        // The peer may have seen a report of this reign. Its two exchanges come in either order.
-        if state.authority.former.last().is_some_and(|key| former.seen > key.revision) {
+        // The peer's two exchanges come in either order.
+        if !self.may_have_reported(state, &report.host, former.seen) {
             self.examine_former(at, state, &host, former.seen);
             self.examine_former(at, state, &Witness::Home(report.host.clone()), former.seen);
         }
@@ -206,9 +217,33 @@ impl RollbackWatch {
         self.check_state(state)
     }
 
-    pub(super) fn record_report_to(&mut self, home: &SiteId, revision: Revision) {
+    /// Adapts a report to a home that may still prove a rollback, and records its revision.
+    pub(super) fn prepare_report(&mut self, state: &State, home: &SiteId, report: &mut PeerReport) {
+        let witness = Witness::Home(home.clone());
+        let last_known = self.last_known_by(&witness);
+        // The home cannot order reports of one revision. The next report corrects a late one.
+        report.revision = pinned_revision(state, home).unwrap_or(report.revision);
+        if self.awaits(state, &witness) && !self.first_reported.contains_key(home) {
+            report.revision = report.revision.min(last_known);
+        }
+        // After a rotation, the home accepts a lower batch number, even one that it has answered.
+        if !state.authority.former.is_empty()
+            && self.awaits(state, &Witness::Host(home.clone()))
+            && let Some(usage) = &mut report.usage
+        {
+            usage.batch = None;
+        }
+        if report.revision > last_known {
+            let first = self.first_reported.entry(home.clone()).or_insert(report.revision);
+            *first = report.revision.min(*first);
+        }
         let newest = self.reported.entry(home.clone()).or_default();
-        *newest = revision.max(*newest);
+        *newest = report.revision.max(*newest);
+    }
+
+    /// True if the peer's evidence must outlast a restart of the controller.
+    pub(super) fn should_pin_revision(&self, state: &State, peer: &SiteId) -> bool {
+        state.version >= ClusterVersion::COPIES && self.awaits(state, &Witness::Home(peer.clone()))
     }
 
     pub(super) fn record_answer_from(&mut self, home: &SiteId) {
@@ -218,6 +253,7 @@ impl RollbackWatch {
     /// The command that begins the recovery, if one is due. Its audit entry names the witness.
     pub(super) fn poll(&mut self, state: &State, alarms: &mut Vec<Alarm>) -> Option<Command> {
         self.reported.retain(|home, _| state.peers.contains(home));
+        self.first_reported.retain(|home, _| state.peers.contains(home));
         if let Some(Evidence { witness, known, .. }) = self.ignored.take() {
             alarms.push(Alarm::RevisionAhead { sender: witness.to_string(), known });
         }
@@ -227,7 +263,12 @@ impl RollbackWatch {
             return None;
         }
         alarms.push(Alarm::RolledBack { sender: witness.to_string(), known });
-        let recover = RecoverFromRollback { noticed_in: state.revision, known, at };
+        let recover = RecoverFromRollback {
+            noticed_in: state.revision,
+            known,
+            at,
+            epochs_follow_clock: state.version >= ClusterVersion::COPIES,
+        };
         Some(Command::Audited(Audited {
             actor: Actor { name: witness.to_string(), ..Actor::default() },
             gateway: None,
@@ -239,6 +280,24 @@ impl RollbackWatch {
         }))
     }
 
+    /// The highest revision that the witness can know from earlier reigns without a rollback.
+    fn last_known_by(&self, witness: &Witness) -> Revision {
+        let (Witness::Host(peer) | Witness::Home(peer)) = witness else {
+            return self.last_revision;
+        };
+        self.pinned.get(peer).copied().unwrap_or(self.last_revision)
+    }
+
+    fn awaits(&self, state: &State, witness: &Witness) -> bool {
+        self.unheard.contains(witness) && is_recoverable(state)
+    }
+
+    /// True if this leader may have reported that revision to the home under a replaced key.
+    fn may_have_reported(&self, state: &State, home: &SiteId, revision: Revision) -> bool {
+        self.first_reported.get(home).is_some_and(|first| revision >= *first)
+            && state.authority.former.last().is_none_or(|key| revision <= key.revision)
+    }
+
     fn examine(
         &mut self,
         at: Timestamp,
@@ -248,7 +307,7 @@ impl RollbackWatch {
         lease: LeaseId,
     ) {
         let is_first = self.unheard.remove(&witness);
-        if is_first && (obeyed > self.last_revision || lease > self.last_lease) {
+        if is_first && (obeyed > self.last_known_by(&witness) || lease > self.last_lease) {
             self.record(state, Evidence { witness, known: obeyed.0.max(lease.0), at }, true);
         } else if obeyed > state.revision && !self.is_rolled_back(state) {
             self.record(state, Evidence { witness, known: obeyed.0, at }, false);
@@ -258,7 +317,7 @@ impl RollbackWatch {
     /// Examines a revision that the witness has received under a replaced key.
     fn examine_former(&mut self, at: Timestamp, state: &State, witness: &Witness, known: Revision) {
         if state.authority.may_be_rolled_back
-            && known > self.last_revision
+            && known > self.last_known_by(witness)
             && self.unheard.contains(witness)
         {
             self.record(state, Evidence { witness: witness.clone(), known: known.0, at }, true);
@@ -288,8 +347,14 @@ impl RollbackWatch {
         self.last_revision = Revision(last);
         self.last_lease = LeaseId(last);
         self.evidence.take_if(|evidence| evidence.known <= last);
+        self.pinned.clear();
         self.reported.clear();
+        self.first_reported.clear();
     }
+}
+
+fn pinned_revision(state: &State, peer: &SiteId) -> Option<Revision> {
+    state.peers.get(peer).filter(|peer| peer.is_revision_pinned)?.suspicion
 }
 
 impl LeaderEra {

@@ -38,6 +38,9 @@ specs::message! {
         20 => moved: Revision,
         /// Absent below [`ClusterVersion::KEY_ROTATION`].
         1420 => keys: OrDefault<PeerKeys>,
+        /// While the peer is suspected, no report to it has a later revision than the suspicion.
+        /// Absent below [`ClusterVersion::COPIES`].
+        1911 => is_revision_pinned: bool,
     }
 
     /// The keys of a peer before and after its current one.

@@ -178,7 +178,12 @@ fn rollback_recovery_skips_ids() {
     let mut site = with_node("berlin");
     let lost = create(&mut site.clone(), "a");
     let noticed_in = site.state.revision;
-    let recover = RecoverFromRollback { noticed_in, known: noticed_in.0 + 9, at: site.wall() };
+    let recover = RecoverFromRollback {
+        noticed_in,
+        known: noticed_in.0 + 9,
+        at: site.wall(),
+        epochs_follow_clock: false,
+    };
     assert_eq!(site.apply(Command::RecoverFromRollback(recover)), Reply::Done);
     assert!(create(&mut site, "b") > lost + 1_000);
 }

@@ -104,7 +104,8 @@ fn a_late_or_repeated_call_back_does_nothing() {
 
 #[test]
 fn a_silent_host_gets_no_call_back_and_blocks_no_gpu() {
-    let suspect = Command::SuspectPeer(SuspectPeer { peer: "giga".parse().unwrap() });
+    let suspect =
+        Command::SuspectPeer(SuspectPeer { peer: "giga".parse().unwrap(), pins_revision: false });
     let (mut berlin, _) = spilled(movable());
     let mut calling = berlin.clone();
     berlin.apply(suspect.clone());

@@ -64,7 +64,7 @@ fn cut_off() -> Site {
     berlin.poll();
     assert_eq!(berlin.state_of(2), JobState::Stopping);
     let peer: SiteId = "giga".parse().unwrap();
-    berlin.apply(Command::SuspectPeer(SuspectPeer { peer: peer.clone() }));
+    berlin.apply(Command::SuspectPeer(SuspectPeer { peer: peer.clone(), pins_revision: false }));
     let suspicion = berlin.state.peers.get(&peer).unwrap().suspicion.unwrap();
     berlin.apply(Command::ReclaimLoans(ReclaimLoans { peer, suspicion, at: berlin.wall() }));
     berlin

@@ -117,7 +117,10 @@ fn cut_until_withdrawal(is_heard: bool) -> Site {
         let _ = berlin.leader.peer_orders(&berlin.state, &report).unwrap();
     }
     let peer = "giga".parse().unwrap();
-    assert_eq!(berlin.apply(Command::SuspectPeer(SuspectPeer { peer })), Reply::Done);
+    assert_eq!(
+        berlin.apply(Command::SuspectPeer(SuspectPeer { peer, pins_revision: false })),
+        Reply::Done
+    );
     berlin.poll();
     assert_eq!(nodes_of(&berlin, 5).len(), 1, "a short silence costs nothing");
     berlin.now += 2 * berlin.state.terms().suspect_peer_after.0;
@@ -166,7 +169,10 @@ fn nothing_is_proposed_for_a_cut_off_peer_that_the_sites_version_refuses() {
         berlin.now += 500;
     }
     let peer = "giga".parse().unwrap();
-    assert_eq!(berlin.apply(Command::SuspectPeer(SuspectPeer { peer })), Reply::Done);
+    assert_eq!(
+        berlin.apply(Command::SuspectPeer(SuspectPeer { peer, pins_revision: false })),
+        Reply::Done
+    );
     for _ in 0..100 {
         berlin.now += 1_000;
         let commands = berlin.proposals();

@@ -166,7 +166,12 @@ fn a_site_with_several_controllers_never_recovers_on_a_report() {
     assert!(!recovers_after(&mut site, "n1", LATER), "added during the reign");
     restart(&mut site);
     assert!(!recovers_after(&mut site, "n1", LATER));
-    let recover = RecoverFromRollback { noticed_in: site.state.revision, known: LATER.0, at: AT };
+    let recover = RecoverFromRollback {
+        noticed_in: site.state.revision,
+        known: LATER.0,
+        at: AT,
+        epochs_follow_clock: false,
+    };
     assert!(matches!(site.apply(Command::RecoverFromRollback(recover)), Reply::NoOp(_)));
 }
 
@@ -230,11 +235,10 @@ fn a_home_proves_a_rollback_by_refusing_the_newest_report() {
     for id in 2..6 {
         lost.submit(id, gang(1, 1));
     }
+    restart(&mut lost);
     lost.report_to(&mut giga);
 
     let home = "giga".parse().unwrap();
-    let older = berlin.leader.ask_peer(berlin.instant(), &berlin.state, &home).unwrap();
-    berlin.submit(2, gang(1, 1));
     let newest = berlin.leader.ask_peer(berlin.instant(), &berlin.state, &home).unwrap();
     let refused = giga.leader.handle_peer_report(giga.instant(), AT, &giga.state, &newest);
     let fault = refused.unwrap_err();
@@ -248,7 +252,8 @@ fn a_home_proves_a_rollback_by_refusing_the_newest_report() {
         site.poll();
         assert_eq!(site.state.recovering.is_some(), is_evidence, "{fault:?}");
     }
-    berlin.leader.handle_peer_fault(AT, &berlin.state, &home, older.revision, &fault);
+    let older = Revision(newest.revision.0 - 1);
+    berlin.leader.handle_peer_fault(AT, &berlin.state, &home, older, &fault);
     berlin.poll();
     assert!(berlin.state.recovering.is_none(), "a newer report may have overtaken it");
     berlin.leader.handle_peer_fault(AT, &berlin.state, &home, newest.revision, &fault);
@@ -256,8 +261,104 @@ fn a_home_proves_a_rollback_by_refusing_the_newest_report() {
     assert!(berlin.state.recovering.is_some());
 }
 
+/// Delivers a report to `giga`, and loses every answer but a fault. True if a recovery begins.
+fn recovers_after_report(berlin: &mut Site, giga: &mut Site) -> bool {
+    let home = "giga".parse().unwrap();
+    let report = berlin.leader.ask_peer(berlin.instant(), &berlin.state, &home).unwrap();
+    match giga.leader.handle_peer_report(giga.instant(), AT, &giga.state, &report) {
+        Ok(commands) => {
+            for command in commands {
+                giga.apply(command);
+            }
+        }
+        Err(fault) => {
+            berlin.leader.handle_peer_fault(AT, &berlin.state, &home, report.revision, &fault)
+        }
+    }
+    berlin.poll();
+    berlin.state.recovering.is_some()
+}
+
+fn grow_log(site: &mut Site, jobs: u32) {
+    for _ in 0..jobs {
+        site.submit(site.state.revision.0.into(), gang(1, 1));
+    }
+}
+
+fn suspect_silent_peer(site: &mut Site) {
+    site.advance(site.state.terms().suspect_peer_after);
+    for command in site.leader.poll_commands(site.instant(), site.wall(), &site.state).0 {
+        site.apply(command);
+    }
+    assert!(site.state.peers.values().all(|peer| peer.suspicion.is_some()));
+}
+
+fn joined_home() -> Site {
+    let mut giga = Site::builder("giga").version(ClusterVersion::COPIES).build();
+    giga.join("berlin");
+    giga
+}
+
+#[test]
+fn a_home_proves_a_rollback_after_the_log_has_grown_and_after_a_restart() {
+    for restarts in [false, true] {
+        let mut berlin = started(ClusterVersion::COPIES);
+        let mut giga = joined_home();
+        let mut lost = berlin.clone();
+        grow_log(&mut lost, 20);
+        restart(&mut lost);
+        lost.report_to(&mut giga);
+
+        if restarts {
+            suspect_silent_peer(&mut berlin);
+        }
+        grow_log(&mut berlin, 40);
+        if restarts {
+            restart(&mut berlin);
+        }
+        assert!(recovers_after_report(&mut berlin, &mut giga), "restarts: {restarts}");
+    }
+}
+
+#[test]
+fn lost_answers_and_restarts_prove_no_rollback() {
+    for is_answered in [false, true] {
+        let mut berlin = started(ClusterVersion::COPIES);
+        let mut giga = joined_home();
+        suspect_silent_peer(&mut berlin);
+        for _ in 0..3 {
+            if is_answered {
+                // A copy answers, so that `giga` has yet to record its first report.
+                berlin.report_to(&mut giga.clone());
+            }
+            grow_log(&mut berlin, 5);
+            assert!(!recovers_after_report(&mut berlin, &mut giga));
+            restart(&mut berlin);
+        }
+    }
+}
+
+#[test]
+fn a_second_restore_repeats_no_epoch_of_the_first() {
+    let backup = started(ClusterVersion::COPIES);
+    let mut latest = backup.state.clone();
+    for (minutes, is_same_backup) in (1..).zip([true, true, false, true]) {
+        let at = backup.wall().after(Millis(minutes * 60_000));
+        let plan = RestorePlan { at, address: "berlin:9".into(), request: "r".parse().unwrap() };
+        let restored = restore(if is_same_backup { &backup.state } else { &latest }, &plan).0;
+        let [before, after] = [&latest, &restored].map(|it| it.jobs.get(&JobId(1)).unwrap().epoch);
+        assert!(after.0 >= before.0 + 50, "{before}, then {after}");
+        latest = restored;
+    }
+}
+
 #[test]
 fn the_recovery_command_keeps_its_bytes() {
-    let recover = RecoverFromRollback { noticed_in: Revision(1), known: 2, at: Timestamp(3) };
+    let recover = RecoverFromRollback {
+        noticed_in: Revision(1),
+        known: 2,
+        at: Timestamp(3),
+        epochs_follow_clock: false,
+    };
     assert_eq!(Command::RecoverFromRollback(recover).encode(), [0xb2, 0x09, 6, 8, 1, 16, 2, 24, 3]);
 }

@@ -254,6 +254,7 @@ pub(crate) fn suspect_peer(state: &mut State, command: &SuspectPeer) -> Reply {
     match state.agreed.peers.get_mut(&command.peer) {
         Some(peer) if peer.suspicion.is_none() => {
             peer.suspicion = Some(revision);
+            peer.is_revision_pinned = command.pins_revision;
             Reply::Done
         }
         _ => Reply::NoOp("the peer is suspected, or unknown"),

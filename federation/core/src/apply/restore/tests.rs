@@ -378,6 +378,10 @@ fn epochs_skip_the_requeues_that_a_script_may_have_had() {
         lost: 0,
         guests: 0,
     };
-    reset_jobs(&mut state, &mut done, next_day, RestoreRules::ALL);
-    assert_eq!(World::of(state).epoch(RESTARTS), Epoch(18_000));
+    for (epochs_follow_clock, expected) in [(false, 18_000), (true, 87_400)] {
+        let mut state = state.clone();
+        let rules = RestoreRules { epochs_follow_clock, ..RestoreRules::ALL };
+        reset_jobs(&mut state, &mut done, next_day, rules);
+        assert_eq!(World::of(state).epoch(RESTARTS), Epoch(expected));
+    }
 }

@@ -95,7 +95,10 @@ fn the_result_of_a_lost_loan_leaves_the_host_and_is_deleted_when_another_attempt
     for _ in 0..4 {
         loan.home.advance(Millis(100_000));
         loan.home.report_store("s1", &store_report());
-        loan.home.apply(Command::SuspectPeer(SuspectPeer { peer: "giga".parse().unwrap() }));
+        loan.home.apply(Command::SuspectPeer(SuspectPeer {
+            peer: "giga".parse().unwrap(),
+            pins_revision: false,
+        }));
         loan.home.poll();
     }
     loan.home.poll();
@@ -120,7 +123,10 @@ fn a_job_whose_budget_was_spent_during_a_cut_awaits_its_checkpoint_afterwards() 
     loan.home.poll();
     for _ in 0..4 {
         loan.home.advance(Millis(100_000));
-        loan.home.apply(Command::SuspectPeer(SuspectPeer { peer: "giga".parse().unwrap() }));
+        loan.home.apply(Command::SuspectPeer(SuspectPeer {
+            peer: "giga".parse().unwrap(),
+            pins_revision: false,
+        }));
         loan.home.poll();
     }
     assert_eq!(loan.home.state_of(1), JobState::Queued);

@@ -171,7 +171,10 @@ fn brief_suspicions_do_not_prevent_leaving_a_peer_of_an_earlier_version() {
     set_stage(&mut lab.host, "berlin", PeeringStage::Leaving, None);
     for _ in 0..20 {
         lab.run(Millis(1_000));
-        lab.host.apply(Command::SuspectPeer(SuspectPeer { peer: site("berlin") }));
+        lab.host.apply(Command::SuspectPeer(SuspectPeer {
+            peer: site("berlin"),
+            pins_revision: false,
+        }));
         lab.is_cut = true;
         lab.run(Millis(500));
         lab.is_cut = false;
