@@ -407,7 +407,12 @@ impl Leader {
         if is_check_due {
             self.poll_ended_allocations(clock, state, &mut commands);
             self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);
-            self.peers.poll_liveness(clock, state, &self.rollback, &mut commands);
+            self.peers.poll_liveness(
+                clock,
+                state,
+                |peer| self.rollback.should_pin_revision(state, peer),
+                &mut commands,
+            );
             commands.extend(self.old_terms.poll(now, state));
             if self.files.stores.poll_liveness(now, state) {
                 self.scheduler.set_file_locations(self.files.locations());

@@ -36,7 +36,6 @@ use super::nodes::Nodes;
 use super::placement::file_locations::FileLocations;
 use super::placement::prefetches::Prefetches;
 use super::placement::sites::Sites;
-use super::rollback::RollbackWatch;
 use crate::apply::peering::host::in_use;
 use crate::apply::peering::reclaim;
 use crate::command::{Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer};
@@ -242,11 +241,11 @@ impl Peers {
     }
 
     /// Suspects silent hosts, and withdraws or reclaims the loans of suspected ones.
-    pub(super) fn poll_liveness(
+    pub(crate) fn poll_liveness(
         &mut self,
         clock: LeaderClock,
         state: &State,
-        rollback: &RollbackWatch,
+        should_pin_revision: impl Fn(&SiteId) -> bool,
         commands: &mut Vec<Command>,
     ) {
         let LeaderClock { now, at, reign } = clock;
@@ -256,7 +255,7 @@ impl Peers {
             let silence = now.since(host.silent_since(reign));
             let Some(suspicion) = peer.suspicion else {
                 if silence >= terms.suspect_peer_after {
-                    let pins_revision = rollback.should_pin_revision(state, &peer.site);
+                    let pins_revision = should_pin_revision(&peer.site);
                     let suspect = SuspectPeer { peer: peer.site.clone(), pins_revision };
                     commands.push(Command::SuspectPeer(suspect));
                 }

@@ -368,7 +368,7 @@ fn epochs_skip_the_requeues_that_a_script_may_have_had() {
     let spec = JobSpec { script: Some(alloc::boxed::Box::default()), ..JobSpec::sample() };
     let mut state = State::default();
     state.agreed.version = ClusterVersion::SLURM_COMMANDS;
-    let job = crate::state::Job::queued(RESTARTS, (&spec).into(), "ada", AT, state.revision);
+    let job = Job::queued(RESTARTS, (&spec).into(), "ada", AT, state.revision);
     state.agreed.jobs.insert(RESTARTS, job);
     let next_day = Timestamp(AT.0 + 86_400_000);
     let mut done = RestoreSummary {
