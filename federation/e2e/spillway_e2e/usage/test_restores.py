@@ -117,6 +117,7 @@ class Results(UsageTest):
         site = self.found_for_restores("berlin")
         for name in ["c2", "c3"]:
             site.add_controller(name, *free_addresses())
+        site.wait_until("three stores are up", lambda: stores_up(site) == 3)
         site.add_node("n1", *NODE_FLAGS)
         script = "printf $SPILLWAY_JOB_ID >out"
         older = [submit(site, script, "--outputs=out", "--wait") for _ in range(4)]
