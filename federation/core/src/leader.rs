@@ -407,12 +407,7 @@ impl Leader {
         if is_check_due {
             self.poll_ended_allocations(clock, state, &mut commands);
             self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);
-            self.peers.poll_liveness(
-                clock,
-                state,
-                |peer| self.rollback.should_pin_revision(state, peer),
-                &mut commands,
-            );
+            self.poll_peer_liveness(clock, state, &mut commands);
             commands.extend(self.old_terms.poll(now, state));
             if self.files.stores.poll_liveness(now, state) {
                 self.scheduler.set_file_locations(self.files.locations());
@@ -470,6 +465,20 @@ impl Leader {
         commands.extend(self.token_sweep.poll(clock, state));
         self.poll_prefetch_orders(now, state);
         (commands, alarms)
+    }
+
+    fn poll_peer_liveness(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        commands: &mut Vec<Command>,
+    ) {
+        self.peers.poll_liveness(
+            clock,
+            state,
+            |peer| self.rollback.should_pin_revision(state, peer),
+            commands,
+        );
     }
 
     /// True if a job has begun to wait for a peer since the last call. The shell then wakes the
