@@ -16,7 +16,7 @@
 //! | others may know, from after the backup | the restore |
 //! | --- | --- |
 //! | revisions, ids of leases and grants | starts a new *era*: minutes since 1970, times 2^36 |
-//! | epochs of open jobs | skips their retries, and one for each second since their submission |
+//! | epochs of open jobs | continues at the rounded retry limit plus the job's age in seconds |
 //! | ids of controllers | skips to the next thousand |
 //! | Unix user ids of accounts | skips a part of the pool's range |
 //! | a leader of a higher Raft term | numbers leaders by era and term |
