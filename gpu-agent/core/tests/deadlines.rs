@@ -90,6 +90,11 @@ fn orders_for(report: NodeReport, lease_term: u64, validity: &LeaseValidity) -> 
     }
 }
 
+fn gpu_report(state: GpuState) -> GpuReport {
+    let health = GpuHealth::new(GpuIndex(0), state, "");
+    GpuReport { health, proof: None, due: None, last: None, passed: None, earlier: None }
+}
+
 #[test]
 fn result_stays_on_the_node_until_a_new_leader_requests_it() {
     let last = BurnInResult {
@@ -105,14 +110,7 @@ fn result_stays_on_the_node_until_a_new_leader_requests_it() {
         digests: None,
     };
     let mut agent = agent();
-    agent.set_health(vec![GpuReport {
-        health: GpuHealth::new(GpuIndex(0), GpuState::Healthy, ""),
-        proof: None,
-        due: None,
-        last: Some(last.into()),
-        passed: None,
-        earlier: None,
-    }]);
+    agent.set_health(vec![GpuReport { last: Some(last.into()), ..gpu_report(GpuState::Healthy) }]);
     assert!(reports_result(&mut agent, |orders| orders.defers_results = true));
     assert!(!reports_result(&mut agent, |orders| orders.known_results = vec![Revision(4)]));
     assert!(!reports_result(&mut agent, |orders| orders.defers_results = true));
@@ -185,6 +183,22 @@ fn launch() -> Launch {
         credential: None,
         secrets: Vec::new(),
         files: None,
+    }
+}
+
+#[test]
+fn an_order_for_a_gpu_that_is_out_of_service_is_refused() {
+    for state in [GpuState::BurningIn, GpuState::Quarantined, GpuState::Resetting, GpuState::Rma] {
+        let mut agent = agent();
+        agent.set_health(vec![gpu_report(state)]);
+        let now = Instant(SECOND);
+        let validity = LeaseValidity { kind: ValidityKind::NodeLease, remaining: Millis::ZERO };
+        let mut orders = orders_for(agent.ask(now), 300, &validity);
+        orders.leases[0].lease = LeaseId(8);
+        orders.leases[0].launch = Some(Launch { gpus: vec![GpuIndex(0)], ..launch() });
+        agent.handle_orders(now, Timestamp(now.0), orders);
+        let outcome = agent.ask(now).attempts.pop().unwrap().outcome;
+        assert_eq!(outcome.map(|it| it.ending), Some(Ending::Refused), "{state}");
     }
 }
 

@@ -180,6 +180,17 @@ fn plan_on(site: &Site, id: u128, node: &str) -> Command {
 }
 
 #[test]
+fn a_failure_between_submission_and_admission_ends_the_dependent_job() {
+    let mut site = site();
+    site.submit(0, array(1));
+    site.poll();
+    let command = admission(1, array(1), vec![on(&site.state, Condition::Ok, &[0])]);
+    exit(&mut site, 0, 7);
+    site.apply(command);
+    assert_eq!(cause(&site.state, 1), Some(Cause::Dependency));
+}
+
+#[test]
 fn an_admission_is_repeatable_and_refused_if_an_awaited_job_has_left_the_state() {
     let mut site = site();
     site.submit(0, array(1));

@@ -1,6 +1,8 @@
 //! The CPU and memory that granted GPUs carry for guests.
 
-use federation_core::{Command, JobPhase, Reply, ReturnGrant, SetVersion, why};
+use federation_core::{
+    Command, GrantPart, JobPhase, ReclaimGpus, Reply, ReturnGrant, SetVersion, why,
+};
 use specs::codec::OrDefault;
 use specs::id::{GrantId, JobId};
 use specs::job::{JobSpec, NodeRequirements};
@@ -165,6 +167,9 @@ fn a_grant_stays_while_guests_use_its_cpu() {
     assert_eq!(reply, Reply::NoOp("loans use what the grant carries"));
     let take = Command::ExpireGrant(federation_core::ExpireGrant { grant: idle });
     assert_eq!(giga.apply(take.clone()), Reply::NoOp("guests use the grant"));
+    let slot = giga.state.grants.get(&idle).unwrap().slots[0].clone();
+    let parts = vec![GrantPart { grant: idle, node: slot.node, gpus: slot.gpus }];
+    assert!(matches!(giga.apply(Command::ReclaimGpus(ReclaimGpus { parts })), Reply::NoOp(_)));
     giga.finish_guest(4);
     giga.report_to(&mut berlin);
     assert_eq!(berlin.apply(give), Reply::Done);

@@ -18,6 +18,7 @@ mod held_gpus;
 mod idle_grants;
 mod job_calls;
 mod launch;
+mod lease_terms;
 mod loan_cpu_memory;
 mod loan_requirements;
 mod missing_workdir;

@@ -353,6 +353,28 @@ fn a_victim_loses_no_retry_and_is_eventually_protected() {
 }
 
 #[test]
+fn a_frequent_victim_is_not_preempted_before_it_has_run_for_an_hour() {
+    let mut site = full(&[1], vec![plain(1, 1)]);
+    site.raise_to(ClusterVersion::ENDINGS);
+    for id in 1..=u128::from(PREEMPTIONS_MAX) {
+        site.submit(id, urgent(1, 1));
+        settle(&mut site);
+        site.end(0, Millis(10), &stopped());
+        site.poll();
+        site.finish(id);
+        settle(&mut site);
+        site.start(0);
+    }
+    site.submit(100, urgent(1, 1));
+    site.advance(SPARED_FOR.minus(Millis(5_000)));
+    settle(&mut site);
+    assert_eq!(site.state_of(0), JobState::Running);
+    site.advance(Millis(5_000));
+    settle(&mut site);
+    assert_eq!(site.state_of(0), JobState::Stopping);
+}
+
+#[test]
 fn a_frequent_victim_is_protected_for_an_hour() {
     let mut site = full(&[1], vec![plain(1, 1)]);
     for nth in 0..=PREEMPTIONS_MAX {

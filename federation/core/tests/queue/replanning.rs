@@ -1,6 +1,6 @@
 //! Which changes cause a plan, and how many jobs it visits.
 
-use federation_core::Command;
+use federation_core::{AssignmentPlace, Command, Reply};
 use specs::collection_sizes::CollectionSizes;
 use specs::job::JobSpec;
 use specs::unit::Millis;
@@ -64,4 +64,18 @@ fn backlog_delays_a_preemption_only_until_the_next_complete_round() {
         site.advance(Millis(50));
     }
     assert!(site.proposals().iter().any(|it| matches!(it, Command::PreemptJobs(_))));
+}
+
+#[test]
+fn a_second_plan_for_a_placed_job_is_dropped() {
+    let mut site = Site::new("berlin");
+    site.add_node("n1", "b200", 1);
+    site.submit(1, gang(1, 1));
+    let Some(Command::CommitPlan(mut plan)) = site.proposals().pop() else { panic!("no plan") };
+    site.apply(Command::CommitPlan(plan.clone()));
+
+    site.add_node("n2", "b200", 1);
+    let AssignmentPlace::Here(lease) = &mut plan.assignments[0].place else { panic!("a loan") };
+    lease.parts[0].node = "n2".parse().unwrap();
+    assert_eq!(site.apply(Command::CommitPlan(plan)), Reply::Placed { taken: 0, dropped: 1 });
 }

@@ -1,12 +1,13 @@
 //! When a job spills to a peer, and what happens to its loan if the host is cut off.
 
-use federation_core::{Command, JobPhase, Reply, SetSite, SuspectPeer};
-use specs::id::JobId;
-use specs::job::JobSpec;
+use federation_core::{Command, JobPhase, RecordFeatures, Reply, SetSite, SuspectPeer};
+use specs::id::{Incarnation, JobId};
+use specs::job::expose::ExposeSpec;
+use specs::job::{JobFeature, JobSpec};
 use specs::site::{LendRules, TermsChange};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
-use specs::wire::agent::Cause;
+use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 
 use crate::common::{Site, job};
@@ -197,4 +198,45 @@ fn a_site_that_stops_lending_keeps_only_running_guests() {
     }
     assert_eq!(nodes_of(&berlin, 5), [""; 0]);
     assert_eq!(nodes_of(&berlin, 4).len(), 1);
+}
+
+#[test]
+fn a_job_that_may_not_run_at_its_home_does_not_stop_the_lending() {
+    let (mut berlin, mut giga) = sites(NOW, NOW);
+    let mut elsewhere = job("acme", 1, 1);
+    elsewhere.placement.sites = vec!["berlin".parse().unwrap()];
+    giga.submit(7, elsewhere);
+    berlin.submit(2, job("acme", 1, 2));
+    exchange(&mut berlin, &mut giga);
+    assert_eq!(giga.state_of(7), JobState::Queued);
+    assert_eq!(berlin.holding([2]), [2]);
+}
+
+#[test]
+fn a_job_returns_to_a_site_that_has_refused_it_only_after_a_pause() {
+    let (mut berlin, mut giga) = granted(Millis::ZERO);
+    giga.end_guest(2, Outcome::of(Ending::Refused, "the disk is full").by(Cause::Disk));
+    giga.report_to(&mut berlin);
+    berlin.poll();
+    assert_eq!(berlin.state_of(2), JobState::Queued);
+    exchange(&mut berlin, &mut giga);
+    assert_eq!(berlin.holding([2]), [2]);
+}
+
+#[test]
+fn an_exposed_job_does_not_spill_to_a_site_without_a_store() {
+    let (mut berlin, mut giga) = sites(ClusterVersion::ENDPOINTS, ClusterVersion::ENDPOINTS);
+    giga.apply(Command::RecordFeatures(RecordFeatures {
+        node: "g1".parse().unwrap(),
+        incarnation: Incarnation(1),
+        features: vec![JobFeature::Expose.number()],
+    }));
+    let expose = Some(Box::new(ExposeSpec::named("chat".parse().unwrap())));
+    let mut exposed = JobSpec { expose, ..job("acme", 1, 2) };
+    exposed.require_features();
+    berlin.submit(2, exposed);
+    berlin.submit(3, job("acme", 1, 2));
+    exchange(&mut berlin, &mut giga);
+    assert_eq!(berlin.holding([2, 3]), [3]);
+    assert_eq!(berlin.why_at(2, "giga").0, "has no store to relay sessions");
 }

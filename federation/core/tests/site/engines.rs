@@ -347,6 +347,24 @@ fn a_job_spills_after_30_seconds_and_its_request_is_withdrawn() {
 }
 
 #[test]
+fn a_host_grants_no_nodes_for_a_job_that_was_cancelled_at_its_home() {
+    let mut home = new_site("berlin");
+    let mut host = site_with_engine("giga");
+    home.join("giga");
+    host.join("berlin");
+    home.submit(1, gang(1, 8));
+    exchange(&mut home, &mut host);
+    home.apply(Command::CancelJob(CancelJob { job: JobId(1), at: home.wall() }));
+    home.advance(NEXT_PLAN);
+    exchange(&mut home, &mut host);
+
+    host.start_temporary(1, 0, 8);
+    host.poll();
+    assert_eq!(host.requested_jobs(), [1]);
+    assert!(host.state.grants.is_empty());
+}
+
+#[test]
 fn a_host_grants_only_enrolled_nodes_and_each_to_its_job() {
     let mut home = new_site("berlin");
     let mut host = site_with_engine("giga");

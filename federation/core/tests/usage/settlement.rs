@@ -107,6 +107,26 @@ fn close_waits_for_the_records_of_a_partition() {
 }
 
 #[test]
+fn restored_site_closes_no_month_before_it_has_fetched_its_batches() {
+    let mut it = Lending::ended(BILLING, BILLING);
+    it.exchange_both_ways();
+    it.pass(JANUARY);
+    let plan = RestorePlan {
+        at: it.home.wall(),
+        address: "berlin:1".into(),
+        request: "restore".parse().unwrap(),
+    };
+    it.home.state = restore(&it.home.state, &plan).0;
+    for _ in 0..2 {
+        it.pass(HOUR);
+        it.home.poll();
+    }
+    assert_eq!(it.home.state.recovering, None);
+    it.exchange_both_ways();
+    assert_eq!(it.close(), None);
+}
+
+#[test]
 fn earlier_months_close_after_both_upgrades() {
     let mut it = Lending::ended(ClusterVersion::USAGE, ClusterVersion::USAGE);
     it.exchange();

@@ -1,6 +1,9 @@
 //! Recalls for the host's own jobs.
 
-use federation_core::{Command, Principal, RecordFeatures, Redaction, queue_why, site_views};
+use federation_core::{
+    Command, Principal, RecallGuests, RecallReason, RecordFeatures, Redaction, queue_why,
+    site_views,
+};
 use specs::id::{Incarnation, JobId};
 use specs::job::{Colocation, JobClass, JobFeature, JobSpec, TopologyLevel};
 use specs::site::Notice;
@@ -176,6 +179,27 @@ fn guest_that_ends_sooner_by_itself_is_not_recalled() {
     lab.host.submit(9, on_one_node(8));
     assert!(lab.run_until(|lab| lab.lease(9).is_some()) <= Millis(20_000));
     assert_eq!((lab.running(&[1, 3]), lab.recalls()), (vec![1], 0));
+}
+
+#[test]
+fn apply_rechecks_the_minimum_run_of_a_guest() {
+    let mut lab = Lab::new(1);
+    let terms = LendRuleRequest { notice: Some(notice(MINUTE)), ..Default::default() };
+    lab.set_rule(&LendRuleRequest { min_run: Some(MINUTE), ..terms });
+    lab.start_guest(1, on_one_node(8));
+    lab.host.submit(2, on_one_node(8));
+    for is_protected in [true, false] {
+        lab.host.apply(Command::RecallGuests(RecallGuests {
+            reason: RecallReason::OwnJob,
+            stopped: vec![lab.lease(1).unwrap().id],
+            ending: Vec::new(),
+            job: Some(JobId(2)),
+            at: lab.host.wall(),
+            nodes: Vec::new(),
+        }));
+        assert_eq!(lab.lease(1).unwrap().stop.is_none(), is_protected);
+        lab.host.advance(MINUTE);
+    }
 }
 
 #[test]
