@@ -17,7 +17,9 @@ class Commands(SessionTest):
         terminal.await_shell()
         terminal.type("stty size\n")
         terminal.expect("30 100")
-        terminal.type("until stty size | grep ^41; do sleep 0.1; done\n")
+        # Before each prompt, bash reads the size and writes it back, which can undo a concurrent resize.
+        terminal.type("echo waits$((1 + 1)); until stty size | grep ^41; do sleep 0.1; done\n")
+        terminal.expect("waits2")
         terminal.resize(41, 123)
         terminal.expect("41.* 123")
         terminal.type("sh -c 'echo sleeps$((1 + 1)); exec sleep 1000'\n")
