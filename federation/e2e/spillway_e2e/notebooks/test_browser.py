@@ -1,7 +1,6 @@
 """JupyterLab in Chromium."""
 
 import os
-import re
 import subprocess
 import tarfile
 from pathlib import Path
@@ -11,6 +10,7 @@ from playwright.sync_api import Page
 from spillway_e2e.browser.sites import ENDLESS, PATIENCE_SECONDS, run_job, wait_for_state
 from spillway_e2e.browser.visitor import PHONE, Visitor, origin_of
 from spillway_e2e.harness import Site
+from spillway_e2e.notebooks.cells import await_output, run_cell
 from spillway_e2e.notebooks.lab import Notebook
 
 # Reports a busy GPU until the folder has the file `quiet`, and counts its calls.
@@ -18,18 +18,6 @@ NVIDIA_SMI = """#!/bin/sh
 echo >>~/polls
 if [ -e ~/quiet ]; then echo 0; else echo 80; fi
 """
-
-
-def run_cell(page: Page, code: str) -> None:
-    """In a new document."""
-    page.locator('.jp-LauncherCard[data-category="Notebook"]').first.click()
-    page.get_by_text(re.compile(r"\| Idle")).wait_for()
-    page.locator(".jp-Cell .cm-content").first.fill(code)
-    page.keyboard.press("Shift+Enter")
-
-
-def await_output(page: Page, text: str) -> None:
-    page.locator(".jp-OutputArea-output", has_text=text).wait_for()
 
 
 def screenshot(page: Page, name: str) -> None:
