@@ -43,6 +43,7 @@ def isolated(kind: Kind, target: str, *needs: Need) -> Suite:
 
 TRAINERS = Variable("TRAINERS", "bin/torchrun")
 SEAWEEDFS = Variable("SEAWEEDFS", "bin/weed")
+NOTEBOOKS = Variable("NOTEBOOKS", "bin/jupyter-lab")
 SLURM = programs("munged sbatch slurmctld slurmd")
 SLURM_TOOLS: list[Need] = [Variable("SLURM_TOOLS", "bin/snakemake"), Program("setfacl")]
 REGISTRY = programs("podman runc skopeo docker-registry busybox")
@@ -132,9 +133,8 @@ SUITES = {
     "buckets": isolated(Kind.UNITTEST, "data.test_buckets", SEAWEEDFS),
     "bucket-objects": isolated(Kind.UNITTEST, "data.test_bucket_objects", SEAWEEDFS, Program("openssl")),
     "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, *programs("npm openssl")]),
-    "notebooks": Suite(
-        Kind.BROWSER_TESTS, "notebooks", [*BROWSER, *programs("git npm"), Variable("NOTEBOOKS", "bin/jupyter-lab")]
-    ),
+    "notebooks": Suite(Kind.BROWSER_TESTS, "notebooks", [*BROWSER, *programs("git npm"), NOTEBOOKS]),
+    "slurm-notebooks": isolated(Kind.UNITTEST, "slurm.test_notebooks", *SLURM, Program("scp"), NOTEBOOKS),
     "bench-batch-scripts": Suite(Kind.SCRIPT, "benchmarks.batch_scripts"),
     "bench-budgets": Suite(Kind.SCRIPT, "benchmarks.budgets", SLOW_LINK),
     "bench-container-start": Suite(
