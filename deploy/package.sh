@@ -12,14 +12,43 @@ cd "$root"
 
 readonly out="$root/target/package"
 readonly tree="$out/tree"
-
-[[ -n ${BUILT:-} ]] || cargo build --locked --release
 readonly built="${BUILT:-${CARGO_TARGET_DIR:-target}/release}"
+readonly crates=(-p federation-cli -p gpu-agent-daemon -p chaos-inject)
 
-version="$(deploy/version.sh "$("$built/federation" version -o name)")"
-machine="$(uname -m)"
-readonly version machine
-readonly name="spillway-$version-$machine"
+require() { # format, program, its Debian package
+    command -v "$2" >/dev/null && return
+    echo "error: \`$1\` needs $2; install the package $3" >&2
+    exit 2
+}
+
+(($# > 0)) || set -- all
+# Before the build, which takes many minutes.
+for what; do
+    case $what in
+    deb) require deb dh debhelper ;;
+    rpm) require rpm rpmbuild rpm ;;
+    archive) require archive xz xz-utils ;;
+    image) require image mmdebstrap mmdebstrap ;;
+    prometheus) require prometheus mmdebstrap mmdebstrap && require prometheus docker docker.io ;;
+    all) require deb dh debhelper && require archive xz xz-utils && require image mmdebstrap mmdebstrap ;;
+    *)
+        sed -n '2,/^[^#]/s/^# \?//p' "$root/deploy/package.sh" >&2
+        exit 2
+        ;;
+    esac
+done
+
+build() {
+    [[ -n ${BUILT:-} ]] || cargo build --locked --release "${crates[@]}"
+    local program
+    for program in federation gpu-agent chaos; do
+        [[ ! -x $built/$program ]] || continue
+        echo "error: $built has no program \`$program\`; \`cargo build\` makes all three" >&2
+        exit 2
+    done
+    version="$(deploy/version.sh "$("$built/federation" version -o name)")"
+    name="spillway-$version-$(uname -m)"
+}
 
 stage() {
     rm -rf "$tree" "$out/symbols"
@@ -44,8 +73,7 @@ stage() {
     install -D -m 644 -t "$doc/grafana" deploy/grafana/*.json
     install -m 644 specs/manual/operate/alerts.md "$doc/"
     # Versions and licences of all that is inside.
-    cargo tree --locked --edges normal --prefix none --format '{p} {l}' \
-        -p federation-cli -p gpu-agent-daemon -p chaos-inject |
+    cargo tree --locked --edges normal --prefix none --format '{p} {l}' "${crates[@]}" |
         sed 's| ([^)]*/[^)]*)||; s| (\*)$||' | sort -u >"$doc/components.txt"
     licences "$doc/components.txt" | gzip -9n >"$doc/licences.txt.gz"
 }
@@ -160,14 +188,15 @@ if [[ "$*" == prometheus ]]; then
     prometheus
     exit
 fi
+build
 stage
-for what in "${@:-all}"; do
+for what; do
     case $what in
-    deb | rpm | archive | image | prometheus) "$what" ;;
-    all) deb && archive && image ;;
-    *)
-        sed -n '4s/^# *//p' "$0" >&2
-        exit 2
+    all)
+        deb
+        archive
+        image
         ;;
+    *) "$what" ;;
     esac
 done
