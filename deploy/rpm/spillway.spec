@@ -12,7 +12,6 @@ Summary:        Federation of GPU clusters
 License:        Apache-2.0
 Group:          Productivity/Clustering/Computing
 Packager:       Spillway developers <spillway@localhost>
-URL:            https://github.com/spillway-fabric/spillway
 Requires(pre):  /usr/sbin/useradd
 Requires:       coreutils
 Recommends:     ca-certificates
