@@ -29,7 +29,7 @@ measure() {
     two-sites) "$bin/federation" bench --failovers 20 ;;
     large-site) "$bin/federation" bench --nodes 12500 --failovers 10 --skip memory,silence ;;
     growth) "$bin/federation" bench --nodes 1250 --growth 2000000 --skip idle,busy,listings,failover,restart,memory,silence ;;
-    submissions) FEDERATION=$bin/federation cargo bench -q -p federation-controller --bench against_etcd ;;
+    submissions) FEDERATION=$bin/federation cargo bench -q -p federation-controller --features etcd --bench against_etcd ;;
     short-jobs) as_root chaos/compare/short-jobs.sh "$bin" ;;
     transfer) as_root federation/e2e/run "$bin" bench-file-transfer ;;
     throughput) as_root federation/e2e/run "$bin" bench-throughput ;;
@@ -45,7 +45,7 @@ for part; do
         exit 2
     fi
 done
-[[ -n ${SPILLWAY_PROGRAMS:-} ]] || cargo build --release -p federation-cli -p gpu-agent-daemon -p gpu-agent-emulator
+[[ -n ${SPILLWAY_PROGRAMS:-} ]] || cargo build --release
 status=0
 for part; do
     printf '\n== %s\n' "$part"

@@ -4,7 +4,7 @@
 Nodes and controllers are replaced, the site is restored from a backup once, and what the programs keep in memory
 and on disk is written down every few days. It fails if anything needs cleaning up, or grows beyond its bounds.
 
-    cargo build --release -p federation-cli -p gpu-agent-daemon
+    cargo build --release
     chaos/year.py --bin target/release
     chaos/year.py --bin target/debug --jobs 365 --days 12 --restore-on 8    # a short run through the restore
 """

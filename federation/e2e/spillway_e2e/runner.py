@@ -41,7 +41,7 @@ def main(arguments: list[str]) -> int:
     programs = Path(directory).resolve()
     for program in PROGRAMS:
         if not shutil.which(programs / program):
-            refuse(f"{programs} has no program `{program}`; build it with `cargo build --workspace`")
+            refuse(f"{programs} has no program `{program}`; build it with `cargo build`")
     if suite.has_tests and any(word.startswith("-") for word in rest):
         refuse(f"the suite {name} takes names of tests, and no options")
     if unmet := [describe_unmet(need) for need in suite.needs if not need.is_met()]:

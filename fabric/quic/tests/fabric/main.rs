@@ -17,3 +17,5 @@ mod rpc;
 mod silence;
 mod stores;
 mod support;
+#[cfg(feature = "paused-time")]
+mod timeouts;

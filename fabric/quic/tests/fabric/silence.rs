@@ -1,4 +1,4 @@
-//! A network that falls silent, on time that a test moves.
+//! A network that falls silent.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -7,11 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
-use fabric_quic::connection::CallError;
-use fabric_quic::endpoint::{BindError, ConnectError, Endpoint, EndpointConfig};
+use fabric_quic::endpoint::{BindError, Endpoint, EndpointConfig};
 use fabric_quic::env::{BoxFuture, Env, Sockets};
 use fabric_quic::service::NoService;
-use fabric_quic::settings::{HANDSHAKE_SPAN, IDLE_SPAN};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use specs::unit::Millis;
@@ -77,57 +75,11 @@ impl AsyncUdpSocket for CableSocket {
     }
 }
 
-fn env_with_cable() -> (Env, Arc<AtomicBool>) {
+pub(crate) fn env_with_cable() -> (Env, Arc<AtomicBool>) {
     let mut env = Env::system();
     let cut = Arc::new(AtomicBool::new(false));
     env.sockets = Arc::new(Cable { real: env.sockets.clone(), cut: cut.clone() });
     (env, cut)
-}
-
-#[tokio::test]
-async fn silence_makes_an_answer_unknown_and_then_the_connection_lost() {
-    let (env, cut) = env_with_cable();
-    let berlin = Site::with_env(env, "berlin");
-    let (server, mut events) = berlin.serve(&controller("berlin", 1));
-    let client = berlin.ask(&user("berlin", "admin"));
-    let address = server.local_address();
-    let connection = client.connect(address, expect_controller("berlin")).await.unwrap();
-    let seen = events.connected.recv().await.unwrap();
-    connection.call(Method::JobSubmit, "", None).await.unwrap();
-
-    tokio::time::pause();
-    cut.store(true, Ordering::SeqCst);
-    let start = tokio::time::Instant::now();
-    let error = connection.call(Method::JobSubmit, "x", Some(Millis(500))).await.unwrap_err();
-    assert!(matches!(error, CallError::Unknown(_)), "{error}");
-    assert!((500..510).contains(&start.elapsed().as_millis()));
-    assert!(!connection.is_closed());
-
-    assert!(connection.closed().await.contains("stopped responding"));
-    assert!(seen.closed().await.contains("stopped responding"));
-    events.disconnected.recv().await.unwrap();
-    assert!(start.elapsed().as_millis() <= 3 * u128::from(IDLE_SPAN.0));
-    let error = connection.call(Method::JobSubmit, "x", None).await.unwrap_err();
-    assert!(matches!(error, CallError::Unreachable(_)), "{error}");
-
-    let start = tokio::time::Instant::now();
-    let error = client.connect(address, expect_controller("berlin")).await.unwrap_err();
-    assert_eq!(error, ConnectError::Timeout);
-    let span = u128::from(HANDSHAKE_SPAN.0);
-    assert!((span..span + 10).contains(&start.elapsed().as_millis()));
-}
-
-#[tokio::test]
-async fn an_idle_connection_is_kept_alive() {
-    let berlin = Site::new("berlin");
-    let (server, _events) = berlin.serve(&controller("berlin", 1));
-    let client = berlin.ask(&user("berlin", "admin"));
-    let connection =
-        client.connect(server.local_address(), expect_controller("berlin")).await.unwrap();
-    tokio::time::pause();
-    client.env().sleep(IDLE_SPAN.times(10)).await;
-    assert_eq!(connection.close_reason(), None);
-    connection.call(Method::JobSubmit, "", None).await.unwrap();
 }
 
 #[tokio::test]

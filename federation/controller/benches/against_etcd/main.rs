@@ -2,8 +2,8 @@
 //! three members: the same machine, the same disk, the same run, one after the other in turns.
 //!
 //! ```text
-//!   cargo build --release -p federation-cli
-//!   cargo bench -p federation-controller --bench against_etcd
+//!   cargo build --release
+//!   cargo bench -p federation-controller --features etcd --bench against_etcd
 //!
 //!   for each round, for each number of clients:   load etcd for a span, then load the site
 //!   a ratio compares neighbours in time; what is printed last is the median over the rounds

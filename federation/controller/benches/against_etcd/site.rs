@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) fn program() -> PathBuf {
     let named = std::env::var_os("FEDERATION").map(PathBuf::from);
     let path = named.unwrap_or_else(|| target_directory().join("federation"));
-    let advice = "run `cargo build --release -p federation-cli`, or set FEDERATION";
+    let advice = "run `cargo build --release`, or set FEDERATION";
     assert!(path.is_file(), "{} does not exist: {advice}", path.display());
     path
 }

@@ -83,7 +83,7 @@ impl World {
         let agent = programs.agent.clone();
         assert!(
             agent.is_file(),
-            "{} is not there: build it with `cargo build --workspace --bins`",
+            "{} is not there: build it with `cargo build`",
             agent.display()
         );
         let mut count = WORLDS.lock();
