@@ -185,7 +185,7 @@ fn a_job_that_requires_recent_proofs_waits_for_a_burn_in() {
 }
 
 #[test]
-fn burn_in_results_survive_restarts_of_agent_and_controller() {
+fn proofs_and_burn_in_results_survive_restarts_of_agent_and_controller() {
     let world = World::new();
     // The second GPU reports a better product than it is.
     let named = gpus(1, None).replace("[[gpu]]", "[[gpu]]\nname = \"NVIDIA H200\"");
@@ -205,6 +205,7 @@ fn burn_in_results_survive_restarts_of_agent_and_controller() {
     assert!(why(0).is_empty() && why(1).starts_with("baseline: "), "{before:?}");
     let report = node.site.run(&["node", "burn-in", "report", "b1"]).success();
     assert!(report.contains("h200-1"), "{report}");
+    let proof = node.gpu(0)["proof"].clone();
     node.agent.kill();
     node.site.kill_controllers();
     node.site.start_controllers();
@@ -221,6 +222,7 @@ fn burn_in_results_survive_restarts_of_agent_and_controller() {
     await_that("its log says so", BURN_IN_MAX, || {
         node.agent.log_text().contains("cannot read the saved burn-in results")
     });
-    node.await_gpu(0, "healthy", BURN_IN_MAX);
+    let gpu = node.await_gpu(0, "healthy", BURN_IN_MAX);
+    assert_eq!((&gpu["proof"], &gpu["fit"]), (&proof, &true.into()), "{gpu}");
     assert_eq!(last(&node), [Value::Null, Value::Null]);
 }

@@ -247,22 +247,6 @@ fn gpus_are_released_by_cause_or_by_node_after_a_dry_run() {
     assert_eq!(node.gpu(1)["withheld"], "ticket 7");
 }
 
-#[test]
-fn a_restarted_agent_reports_its_stored_proof() {
-    let world = World::new();
-    let mut node = Emulated::new(&world);
-    let proof = |node: &Emulated<'_>| node.gpu(0)["proof"].clone();
-    node.await_gpu(0, "healthy", BURN_IN_MAX);
-    node.await_gpu(1, "healthy", BURN_IN_MAX);
-    let before = proof(&node);
-    node.agent.kill();
-    node.agent.start();
-    let incarnation = || node.site.list(&["node", "ls"]).first().map(|it| it["boot"].clone());
-    await_that("its next life is heard", BURN_IN_MAX, || incarnation() == Some(2.into()));
-    let gpu = node.await_gpu(0, "healthy", BURN_IN_MAX);
-    assert_eq!((&gpu["proof"], &gpu["fit"]), (&before, &true.into()), "{gpu}");
-}
-
 /// The queries of the GPU vendor's dashboard (12239, "NVIDIA DCGM Exporter Dashboard"), each with
 /// whether it has one series per GPU, and the range of plausible values.
 const PANELS: [(&str, bool, f64, f64); 8] = [

@@ -103,13 +103,9 @@ class Machines(SharedTest):
         self.assertNotIn("n3", ada.logs(job))
         self.wait_until_released(site)
 
-    def test_a_job_avoids_a_machine_with_an_unwritable_folder(self) -> None:
-        self.break_scratch("n3")
-        self.check_first_is_avoided(f"cannot create {scratch('n3')}")
-
     def test_a_gang_avoids_only_its_faulty_machine(self) -> None:
         self.break_scratch("n3")
-        self.check_first_is_avoided("cannot create", "--nodes=3")
+        self.check_first_is_avoided(f"cannot create {scratch('n3')}", "--nodes=3")
 
     def test_a_job_avoids_a_machine_without_a_route(self) -> None:
         rule = [*self.cluster.machines["n3"], "ip", "rule"]

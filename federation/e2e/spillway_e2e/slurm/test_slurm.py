@@ -115,10 +115,12 @@ class Engines(EngineTest):
         site = self.found("--node-lease=20s")
         self.add_engine(site)
         ada = User(site, "ada")
-        ended = ada.start(PRINTS_LONG_LOG)
-        ada.wait(ended)
+        # More than one segment of 16 MiB.
+        lines = 3_000_000
+        ended = ada.start(f"seq {lines}")
+        self.assertEqual(ada.wait(ended)["exit_code"], 0)
         self.wait_until_released(site)
-        self.assertTrue(has_long_log(ada, ended))
+        self.assertTrue(ada.logs(ended) == "".join(f"{number}\n" for number in range(1, lines + 1)))
 
         killed = ada.start(f"{PRINTS_LONG_LOG}; sleep 1000", "--retries=0")
         site.wait_until("the job has printed", lambda: has_long_log(ada, killed))
@@ -192,15 +194,6 @@ class Engines(EngineTest):
         self.cluster.run("scancel", filler)
         site.run("node", "resume", "gpu")
         self.assertEqual(ada.wait(job)["exit_code"], 0)
-
-    def test_a_long_log_is_whole_after_its_allocation_has_ended(self) -> None:
-        site = self.found()
-        self.add_engine(site)
-        ada = User(site, "ada")
-        job = ada.start("seq 3000000")
-        self.assertEqual(ada.wait(job)["exit_code"], 0)
-        self.wait_until_released(site)
-        self.assertEqual(len(ada.logs(job).split()), 3_000_000)
 
     def test_a_refusal_that_may_pass_is_shown_and_repeated_without_using_a_retry(self) -> None:
         site = self.found()
