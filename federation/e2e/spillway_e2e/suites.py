@@ -23,6 +23,7 @@ class Kind(Enum):
 class Suite:
     kind: Kind
     # A module or a package of `spillway_e2e`. For the Python client, a file of federation/python.
+    # With `unittest`, several may be separated by spaces. They run in that order, and share their cluster.
     target: str
     needs: Sequence[Need] = ()
     # Whether it runs in network, mount, UTS and PID namespaces that end with it.
@@ -58,8 +59,6 @@ SUITES = {
     "sessions": Suite(Kind.UNITTEST, "sessions", programs("setsid")),
     "endpoints": Suite(Kind.UNITTEST, "endpoints", programs("openssl")),
     "model-servers": Suite(Kind.UNITTEST, "model_servers", [Variable("MODEL_SERVERS", "model.gguf"), Program("curl")]),
-    "slurm-endpoints": isolated(Kind.UNITTEST, "slurm.test_endpoints", *SLURM),
-    "kubernetes-endpoints": isolated(Kind.UNITTEST, "kubernetes.test_endpoints", *KUBERNETES),
     "editors": isolated(Kind.UNITTEST, "editors", *programs("ssh scp sftp podman runc busybox")),
     "data-prefetch": Suite(Kind.UNITTEST, "data.test_prefetch"),
     "health-checks": Suite(Kind.UNITTEST, "nodes.test_health_checks", programs("flock setsid")),
@@ -72,8 +71,6 @@ SUITES = {
     "account-caches": isolated(Kind.UNITTEST, "data.test_account_caches", *programs("podman runc busybox")),
     "fine-tuning": Suite(Kind.UNITTEST, "data.test_fine_tuning", [Root(), SEAWEEDFS, TRAINERS]),
     "data-cache": isolated(Kind.UNITTEST, "data.test_cache", *programs("podman runc busybox")),
-    "data-cache-slurm": isolated(Kind.UNITTEST, "data.test_cache_slurm", *SLURM, *REGISTRY),
-    "data-cache-pods": isolated(Kind.UNITTEST, "data.test_cache_pods", *KUBERNETES),
     "offenders": Suite(Kind.UNITTEST, "nodes.test_offenders"),
     "data-sets": Suite(Kind.UNITTEST, "data.test_sets"),
     "data-copies": isolated(Kind.UNITTEST, "data.test_copies"),
@@ -84,43 +81,52 @@ SUITES = {
     "released-ec198d7": Suite(
         Kind.UNITTEST, "released.test_ec198d7", [*CONTAINERS, Variable("RELEASED_EC198D7", "gpu-agent")]
     ),
-    "slurm": isolated(Kind.UNITTEST, "slurm.test_slurm", *SLURM),
-    "slurm-failures": isolated(Kind.UNITTEST, "slurm.test_failures", *SLURM),
-    "slurm-shared": isolated(Kind.UNITTEST, "slurm.test_shared", *SLURM, *programs("mariadbd slurmdbd")),
-    "slurm-shapes": isolated(Kind.UNITTEST, "slurm.test_shapes", *SLURM, Program("cc")),
-    "slurm-directives": isolated(Kind.UNITTEST, "slurm.test_directives", *SLURM),
-    "slurm-allocations": isolated(Kind.UNITTEST, "slurm.test_allocations", *SLURM),
-    "slurm-steps": isolated(Kind.UNITTEST, "slurm.test_steps", *SLURM, *programs("flock setsid")),
-    "slurm-exits": isolated(Kind.UNITTEST, "slurm.test_exits", *SLURM),
-    "slurm-numbers": isolated(Kind.UNITTEST, "slurm.test_numbers"),
-    "slurm-chains": isolated(Kind.UNITTEST, "slurm.test_chains", *SLURM, *programs("podman runc busybox")),
-    "slurm-delivery": isolated(Kind.UNITTEST, "slurm.test_delivery", *SLURM),
-    "slurm-frameworks": isolated(Kind.UNITTEST, "slurm.test_frameworks", *SLURM, TRAINERS),
-    "slurm-tools": isolated(Kind.UNITTEST, "slurm_tools.test_nodes", *SLURM_TOOLS),
-    "slurm-tools-engine": isolated(
-        Kind.UNITTEST, "slurm_tools.test_engine", *SLURM, *programs("mariadbd slurmdbd"), *SLURM_TOOLS
+    "slurm": isolated(
+        Kind.UNITTEST,
+        "slurm.test_slurm slurm.test_allocations slurm.test_directives slurm.test_steps slurm.test_endpoints",
+        *SLURM,
+        *programs("flock setsid"),
     ),
-    "slurm-containers": isolated(Kind.UNITTEST, "slurm.test_containers", *SLURM, *REGISTRY),
-    "slurm-mpi": isolated(Kind.UNITTEST, "slurm.test_mpi", *SLURM, *REGISTRY, TRAINERS),
+    # `test_exits` is last, because it changes the cluster's configuration.
+    "slurm-failures": isolated(Kind.UNITTEST, "slurm.test_delivery slurm.test_failures slurm.test_exits", *SLURM),
+    # `test_engine` is first, because it compares lists that include the jobs that have ended.
+    "slurm-shared": isolated(
+        Kind.UNITTEST, "slurm_tools.test_engine slurm.test_shared", *SLURM, *programs("mariadbd slurmdbd"), *SLURM_TOOLS
+    ),
+    "slurm-containers": isolated(
+        Kind.UNITTEST, "slurm.test_containers slurm.test_mpi data.test_cache_slurm", *SLURM, *REGISTRY, TRAINERS
+    ),
+    "slurm-frameworks": isolated(
+        Kind.UNITTEST, "slurm.test_frameworks slurm.test_notebooks", *SLURM, Program("scp"), TRAINERS, NOTEBOOKS
+    ),
+    "slurm-shapes": isolated(Kind.UNITTEST, "slurm.test_shapes", *SLURM, Program("cc")),
+    "slurm-chains": isolated(Kind.UNITTEST, "slurm.test_chains", *SLURM, *programs("podman runc busybox")),
+    "slurm-numbers": isolated(Kind.UNITTEST, "slurm.test_numbers"),
+    "slurm-tools": isolated(Kind.UNITTEST, "slurm_tools.test_nodes", *SLURM_TOOLS),
     "slurm-pyxis": isolated(
         Kind.UNITTEST, "slurm.test_pyxis", *SLURM, *programs("busybox enroot mksquashfs"), Variable("PYXIS")
     ),
-    "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
-    "kubernetes-files": isolated(Kind.UNITTEST, "kubernetes.test_job_files", *KUBERNETES),
-    "kubernetes-obstacles": isolated(Kind.UNITTEST, "kubernetes.test_obstacles", *KUBERNETES),
-    "kubernetes-objects": isolated(Kind.UNITTEST, "kubernetes.test_objects", *WORKLOADS),
-    "kubernetes-pods": isolated(Kind.UNITTEST, "kubernetes.test_pods", *KUBERNETES, TRAINERS),
-    "kubernetes-mpi": isolated(Kind.UNITTEST, "kubernetes.test_mpi", *WORKLOADS, Program("pgrep")),
-    "kubernetes-kinds": isolated(Kind.UNITTEST, "kubernetes.test_kinds", *WORKLOADS),
-    "kubernetes-entry-points": isolated(
-        Kind.UNITTEST, "kubernetes.test_entry_points", *KUBERNETES, *programs("skopeo docker-registry")
+    # `test_entry_points` is first, because the cluster has to start with its certificate authority.
+    "kubernetes": isolated(
+        Kind.UNITTEST,
+        "kubernetes.test_entry_points kubernetes.test_kubernetes kubernetes.test_job_files kubernetes.test_fields "
+        "kubernetes.test_endpoints data.test_cache_pods",
+        *KUBERNETES,
+        *programs("skopeo docker-registry"),
     ),
-    "kubernetes-names": isolated(Kind.UNITTEST, "kubernetes.test_names", *WORKLOADS),
-    "kubernetes-exits": isolated(Kind.UNITTEST, "kubernetes.test_exits", *KUBERNETES),
-    "kubernetes-fields": isolated(Kind.UNITTEST, "kubernetes.test_fields", *KUBERNETES),
-    "kubernetes-resources": isolated(Kind.UNITTEST, "kubernetes.test_resources", *WORKLOADS),
-    "kubernetes-delivery": isolated(Kind.UNITTEST, "kubernetes.test_delivery", *KUBERNETES),
-    "kubernetes-failures": isolated(Kind.UNITTEST, "kubernetes.test_failures", *KUBERNETES),
+    # `test_failures` is last, because it deletes a node.
+    "kubernetes-failures": isolated(
+        Kind.UNITTEST,
+        "kubernetes.test_exits kubernetes.test_delivery kubernetes.test_obstacles kubernetes.test_failures",
+        *KUBERNETES,
+    ),
+    "kubernetes-workloads": isolated(
+        Kind.UNITTEST,
+        "kubernetes.test_pods kubernetes.test_objects kubernetes.test_resources kubernetes.test_names "
+        "kubernetes.test_kinds kubernetes.test_mpi",
+        *WORKLOADS,
+        Program("pgrep"),
+    ),
     "kubernetes-chart": isolated(Kind.UNITTEST, "kubernetes.test_chart", *KUBERNETES, Variable("IMAGE")),
     "kubernetes-values": Suite(Kind.UNITTEST, "kubernetes.test_values", [Variable("KUBERNETES", "bin/helm")]),
     "trainers": isolated(Kind.UNITTEST, "trainers.test_trainers", TRAINERS),
@@ -134,7 +140,6 @@ SUITES = {
     "bucket-objects": isolated(Kind.UNITTEST, "data.test_bucket_objects", SEAWEEDFS, Program("openssl")),
     "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, *programs("npm openssl")]),
     "notebooks": Suite(Kind.BROWSER_TESTS, "notebooks", [*BROWSER, *programs("git npm"), NOTEBOOKS]),
-    "slurm-notebooks": isolated(Kind.UNITTEST, "slurm.test_notebooks", *SLURM, Program("scp"), NOTEBOOKS),
     "bench-batch-scripts": Suite(Kind.SCRIPT, "benchmarks.batch_scripts"),
     "bench-budgets": Suite(Kind.SCRIPT, "benchmarks.budgets", SLOW_LINK),
     "bench-container-start": Suite(

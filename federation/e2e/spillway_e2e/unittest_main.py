@@ -12,7 +12,7 @@ from spillway_e2e.tools import E2E
 
 
 def main(name: str, *words: str) -> int:
-    tests = load(SUITES[name].target)
+    tests = [test for target in SUITES[name].target.split() for test in load(target)]
     for word in words:
         if not any(word in short_name(test) for test in tests):
             refuse("\n  ".join([f"no test of {name} matches {word!r}; its tests are:", *map(short_name, tests)]))

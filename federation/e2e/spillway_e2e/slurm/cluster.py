@@ -38,13 +38,13 @@ SelectType=select/cons_tres
 SelectTypeParameters=CR_Core
 SlurmdParameters=config_overrides
 SchedulerParameters=batch_sched_delay=0,sched_interval=1
-GresTypes=gpu
+GresTypes=gpu,nvme
 ReturnToService=2
 SlurmdTimeout=60
 KillWait=5
 PreemptType=preempt/partition_prio
 PreemptMode=CANCEL
-NodeName=n[3-6] CPUs=8 RealMemory=16000 Gres=gpu:h100:{gpus}
+NodeName=n[3-6] CPUs=8 RealMemory=16000 Gres=nvme:10,gpu:h100:{gpus}
 PartitionName=gpu Nodes=ALL Default=YES PriorityTier=2 PreemptMode=OFF
 PartitionName=short Nodes=ALL MaxTime=1 PriorityTier=2 PreemptMode=OFF
 PartitionName=spare Nodes=ALL PriorityTier=1 GraceTime=10

@@ -7,7 +7,7 @@ import unittest
 from pathlib import Path
 
 from spillway_e2e.harness import REPOSITORY
-from spillway_e2e.slurm.cluster import SLURM_CONF, Cluster, EngineTest, User, as_user, ordinary_site
+from spillway_e2e.slurm.cluster import EngineTest, User, as_user, ordinary_site
 
 REFERENCE = REPOSITORY / "specs/manual/reference/slurm-options.md"
 PROGRAMS = ["sbatch", "srun"]
@@ -53,10 +53,6 @@ class ManualPages(unittest.TestCase):
 
 
 class Directives(EngineTest):
-    @classmethod
-    def setUpClass(cls) -> None:
-        Cluster.slurm_conf = SLURM_CONF.replace("Types=gpu", "Types=gpu,nvme").replace("Gres=", "Gres=nvme:10,")
-
     def test_a_script_has_the_same_input_output_and_variables(self) -> None:
         user = User(ordinary_site(), "ada")
         (user.home / "job.sbatch").write_text(SCRIPT)

@@ -200,6 +200,7 @@ class Engines(EngineTest):
         self.add_engine(site, partition="short")
         ada = User(site, "ada")
         self.cluster.run("scontrol", "update", "PartitionName=short", "State=DRAIN")
+        self.addCleanup(self.cluster.run, "scontrol", "update", "PartitionName=short", "State=UP")
         job = ada.start("true", "--retries=0")
         site.wait_until("`job why` has the refusal", lambda: "Required partition not available" in ada.why(job))
         self.cluster.run("scontrol", "update", "PartitionName=short", "State=UP")
