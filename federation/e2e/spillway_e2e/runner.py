@@ -25,7 +25,7 @@ federation/e2e/README.md describes the suites and the variables.
 PROGRAMS = ["federation", "gpu-agent"]
 CLIENT = REPOSITORY / "federation/python"
 # Other variables with this prefix could direct a test to the developer's own site.
-KEPT_VARIABLES = {"SPILLWAY_ELECTION_TIMEOUT", "SPILLWAY_LOG", "SPILLWAY_SKIPS"}
+KEPT_VARIABLES = {"SPILLWAY_DURATIONS", "SPILLWAY_ELECTION_TIMEOUT", "SPILLWAY_LOG", "SPILLWAY_SKIPS"}
 
 
 def main(arguments: list[str]) -> int:
@@ -92,16 +92,16 @@ def prepare_command(name: str, programs: Path, arguments: list[str]) -> list[str
     """Installs the packages that the suite needs, and returns its command."""
     suite = SUITES[name]
     module = f"spillway_e2e.{suite.target}"
-    selection = ["-k", " or ".join(arguments)]
+    options = ["-p", "spillway_e2e.durations", "-k", " or ".join(arguments)]
     match suite.kind:
         case Kind.UNITTEST:
             return ["python3", "-m", "spillway_e2e.unittest_main", name, *arguments]
         case Kind.BROWSER_TESTS:
             os.environ["NODE_MODULES"] = str(tools.node_modules())
             os.environ.setdefault("SCREENSHOTS", str(tools.CACHE / "screenshots"))
-            return [f"{tools.python_tools()}/bin/pytest", str(Path(__file__).with_name(suite.target)), *selection]
+            return [f"{tools.python_tools()}/bin/pytest", str(Path(__file__).with_name(suite.target)), *options]
         case Kind.CLIENT_TESTS:
-            return [str(CLIENT / suite.target), str(programs), *selection]
+            return [str(CLIENT / suite.target), str(programs), *options]
         case Kind.SCRIPT:
             return ["python3", "-m", module, *arguments]
         case Kind.BROWSER_SCRIPT:

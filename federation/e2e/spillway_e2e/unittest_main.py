@@ -5,6 +5,7 @@ import sys
 import unittest
 from collections.abc import Iterator
 
+from spillway_e2e.durations import TimedResult
 from spillway_e2e.needs import record_skip
 from spillway_e2e.runner import refuse
 from spillway_e2e.suites import SUITES
@@ -17,7 +18,8 @@ def main(name: str, *words: str) -> int:
         if not any(word in short_name(test) for test in tests):
             refuse("\n  ".join([f"no test of {name} matches {word!r}; its tests are:", *map(short_name, tests)]))
     selected = [test for test in tests if not words or any(word in short_name(test) for word in words)]
-    result = unittest.TextTestRunner(verbosity=2, warnings="ignore").run(unittest.TestSuite(selected))
+    runner = unittest.TextTestRunner(verbosity=2, warnings="ignore", resultclass=TimedResult)
+    result = runner.run(unittest.TestSuite(selected))
     for test, reason in result.skipped:
         record_skip(f"{name}/{short_name(test).split('.', 2)[-1]}", reason)
     return 0 if result.wasSuccessful() else 1
