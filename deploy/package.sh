@@ -13,7 +13,7 @@ cd "$root"
 readonly out="$root/target/package"
 readonly tree="$out/tree"
 readonly built="${BUILT:-${CARGO_TARGET_DIR:-target}/release}"
-readonly crates=(-p federation-cli -p gpu-agent-daemon -p chaos-inject)
+readonly packages=(-p federation-cli -p gpu-agent-daemon -p chaos-inject)
 
 require() { # format, program, its Debian package
     command -v "$2" >/dev/null && return
@@ -39,7 +39,7 @@ for what; do
 done
 
 build() {
-    [[ -n ${BUILT:-} ]] || cargo build --locked --release "${crates[@]}"
+    [[ -n ${BUILT:-} ]] || cargo build --locked --release "${packages[@]}"
     local program
     for program in federation gpu-agent chaos; do
         [[ ! -x $built/$program ]] || continue
@@ -73,7 +73,7 @@ stage() {
     install -D -m 644 -t "$doc/grafana" deploy/grafana/*.json
     install -m 644 specs/manual/operate/alerts.md "$doc/"
     # Versions and licences of all that is inside.
-    cargo tree --locked --edges normal --prefix none --format '{p} {l}' "${crates[@]}" |
+    cargo tree --locked --edges normal --prefix none --format '{p} {l}' "${packages[@]}" |
         sed 's| ([^)]*/[^)]*)||; s| (\*)$||' | sort -u >"$doc/components.txt"
     licences "$doc/components.txt" | gzip -9n >"$doc/licences.txt.gz"
 }
