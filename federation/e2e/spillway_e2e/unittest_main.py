@@ -18,7 +18,8 @@ def main(name: str, *words: str) -> int:
         if not any(word in short_name(test) for test in tests):
             refuse("\n  ".join([f"no test of {name} matches {word!r}; its tests are:", *map(short_name, tests)]))
     selected = [test for test in tests if not words or any(word in short_name(test) for word in words)]
-    runner = unittest.TextTestRunner(verbosity=2, warnings="ignore", resultclass=TimedResult)
+    # The type stubs accept only a class that is generic in its stream, which it is not at run time.
+    runner = unittest.TextTestRunner(verbosity=2, warnings="ignore", resultclass=TimedResult)  # type: ignore[arg-type]
     result = runner.run(unittest.TestSuite(selected))
     for test, reason in result.skipped:
         record_skip(f"{name}/{short_name(test).split('.', 2)[-1]}", reason)
