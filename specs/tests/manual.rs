@@ -91,9 +91,10 @@ fn pages_are_wrapped_at_one_width() {
             continue;
         }
         let page = fs::read_to_string(&path).unwrap();
-        // Code blocks and table rows cannot be wrapped.
+        // Code blocks, table rows and the definitions of links cannot be wrapped.
         for line in page.split("```").step_by(2).flat_map(str::lines) {
-            if !line.trim_start().starts_with('|') && line.chars().count() > PAGE_WIDTH {
+            let is_exempt = line.trim_start().starts_with('|') || line.contains("]: https://");
+            if !is_exempt && line.chars().count() > PAGE_WIDTH {
                 too_long.push(format!("{}: {line}", path.display()));
             }
         }

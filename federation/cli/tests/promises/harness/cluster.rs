@@ -81,11 +81,7 @@ impl World {
     pub(crate) fn new() -> Self {
         let programs = Programs::beside(FEDERATION);
         let agent = programs.agent.clone();
-        assert!(
-            agent.is_file(),
-            "{} is not there: build it with `cargo build`",
-            agent.display()
-        );
+        assert!(agent.is_file(), "{} is not there: build it with `cargo build`", agent.display());
         let mut count = WORLDS.lock();
         WORLD_ENDED.wait_while(&mut count, |count| *count >= WORLDS_MAX);
         *count += 1;
