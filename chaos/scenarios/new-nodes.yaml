@@ -1,4 +1,4 @@
-# Programs of `cargo build` are too slow for it on two processors: take those of `cargo test`, or of a release build.
+# Programs of `cargo build` are too slow for it on two processors: take those of a release build.
 about: A hall is switched on, and hundreds of new nodes enrol within a few seconds.
 sites:
   berlin: {controllers: 3, nodes: 1, gpus: 4}

@@ -1,7 +1,7 @@
 """Runs two builds of one Rust benchmark in turns, and compares the medians of their rows.
 
-It reads `placement`, `leader`, `queue` and `against_etcd`. `cargo bench --no-run` prints the paths
-of their programs. Each ratio is a cost, new to old: below 1, the new build is faster.
+It reads `placement`, `leader`, `queue` and `against_etcd`. `cargo bench --no-run --features etcd`
+prints the paths of their programs. Each ratio is a cost, new to old: below 1, the new build is faster.
 `against_etcd` runs the `federation` program of its own target directory, so build that too.
 """
 
