@@ -12,20 +12,8 @@ use crate::report;
 /// The folder of the list, relative to the source root.
 const FOLDER: &str = "chaos/mutants";
 const LIST: &str = "processes.txt";
-/// Building a test as well makes cargo select the tests' features, so it can reuse a test build.
-const BUILD: [&str; 11] = [
-    "build",
-    "--quiet",
-    "--locked",
-    "--profile=test",
-    "--workspace",
-    "--bin",
-    "federation",
-    "--bin",
-    "gpu-agent",
-    "--test",
-    "files",
-];
+/// Without `--package`, cargo selects the features of `cargo build`, and so reuses that build.
+const BUILD: [&str; 5] = ["build", "--quiet", "--locked", "--bin=federation", "--bin=gpu-agent"];
 /// A later seed may find a bug that the first one misses.
 const SEEDS: [&str; 3] = ["0", "1", "2"];
 
