@@ -1,5 +1,5 @@
-//! Faults on a site that `chaos` did not start. The test needs root for the namespaces that contain
-//! it, and skips itself otherwise.
+//! Faults on a site that `chaos` did not start. The test runs in namespaces, which need root or a
+//! user namespace, and skips itself otherwise.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,8 @@ set -e
 export PATH="$1:$PATH" SPILLWAY_CONFIG="$2/config.toml" XDG_STATE_HOME="$2"
 cd "$2"
 ip link set lo up
-cp -a /etc etc
+# Without root, some files are unreadable.
+cp -RP /etc etc 2>/dev/null || true
 mkdir -p etc/spillway
 mount --bind etc /etc
 mount -t tmpfs none /run
@@ -40,17 +41,26 @@ within: {undisturbed: true}
 heals: 120s
 ";
 
+/// Makes the caller root in its new namespaces.
+fn unshare() -> Command {
+    let mut command = Command::new("unshare");
+    if !rustix::process::geteuid().is_root() {
+        command.arg("--map-root-user");
+    }
+    command
+}
+
 #[test]
 fn a_live_site_is_hit_only_if_it_allows_that_and_is_free_afterwards() {
     let programs = Path::new(env!("CARGO_BIN_EXE_chaos")).parent().unwrap();
-    let probe = Command::new("unshare").args(["--mount", "--net", "ip", "-V"]).output();
+    let probe = unshare().args(["--mount", "--net", "ip", "-V"]).output();
     if !probe.is_ok_and(|it| it.status.success()) || !programs.join("federation").exists() {
-        federation_harness::skip("needs root, iproute2, and a build of the whole workspace");
+        federation_harness::skip("needs root or user namespaces, iproute2, and all programs");
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("day.yaml"), DAY).unwrap();
-    let mut run = Command::new("unshare");
+    let mut run = unshare();
     run.args(["--mount", "--net", "--pid", "--fork", "--mount-proc", "--kill-child=KILL"]);
     run.args(["--propagation", "private", "/bin/sh", "-c", SITE, "sh"]).arg(programs);
     let output = run.arg(dir.path()).output().unwrap();
