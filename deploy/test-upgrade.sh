@@ -11,15 +11,14 @@ cd "$(dirname "$0")/.."
 readonly target="${CARGO_TARGET_DIR:-target}"
 
 package() { # file, arguments for cargo…
-    # Named as in `.ci/mixed-versions`, so that little is built again.
-    cargo build --profile test --locked --workspace --test files "${@:2}"
+    cargo build --locked "${@:2}"
     BUILT="$target/debug" DPKG_DEB_COMPRESSOR_TYPE=none deploy/package.sh deb
     mv target/package/spillway_*.deb "$1"
 }
 if (($# != 2)); then
     mkdir -p target/package
     set -- target/package/old.deb target/package/new.deb
-    package "$1" --lib --bins
+    package "$1"
     package "$2" --bin federation --features federation-cli/next
 fi
 declare -A packages=([old]="$1" [new]="$2")

@@ -4,6 +4,7 @@ extern crate alloc;
 
 mod architecture;
 mod causes;
+mod checks;
 mod circles;
 mod classes;
 mod codec;

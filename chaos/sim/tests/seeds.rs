@@ -1,17 +1,27 @@
 //! A fixed set of seeds has no violation, and runs are deterministic. More: `sim --seeds A..B`.
 
+use std::ops::Range;
+
 use chaos_sim::{Coverage, Mark, run};
 
-const SEEDS: std::ops::Range<u64> = 0..60;
-
-#[test]
-fn no_property_is_violated_and_most_coverage_marks_are_hit() {
+fn run_without_violation(seeds: Range<u64>) -> Coverage {
     let mut coverage = Coverage::default();
-    for seed in SEEDS {
+    for seed in seeds {
         let run = run(seed, false);
         assert_eq!(run.violation, None, "repeat it: sim --seed {seed} --trace");
         coverage.merge(&run.coverage);
     }
+    coverage
+}
+
+#[test]
+fn the_first_seeds_violate_no_property() {
+    run_without_violation(0..10);
+}
+
+#[test]
+fn no_property_is_violated_and_most_coverage_marks_are_hit() {
+    let coverage = run_without_violation(0..60);
     let unseen: Vec<&str> =
         coverage.iter().filter(|(_, count)| *count == 0).map(|(mark, _)| mark.as_str()).collect();
     assert!(unseen.len() * 10 < Mark::ALL.len(), "never met: {}", unseen.join(", "));
