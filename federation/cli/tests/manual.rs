@@ -63,22 +63,16 @@ fn readme_job_prints_the_output_in_the_readme() {
     let readme = fs::read_to_string(root().join("README.md")).unwrap();
     let block = readme.split("```console\n").nth(1).unwrap().split("```").next().unwrap();
     let typed: Vec<&str> = block.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
-    let tutorial = read_page("start.md");
-    let (sites, clean_up) = tutorial.split_once("## Fill Berlin").unwrap();
-    let clean_up = clean_up.split_once("## Clean up").unwrap().1;
-    let project = "mkdir /tmp/spillway/project && cd /tmp/spillway/project\n\
-                   printf '%s\\n' '#!/bin/sh' 'mkdir results' \
-                   'echo \"trained at $SPILLWAY_SITE\" >results/model' >train.sh";
-    let script =
-        [&commands(sites), project, &typed.join("\n"), "cat model; cd /", &commands(clean_up)];
-    let output = run_script("README.md", &script.join("\n"));
-    assert!(output.contains("trained at gigafactory"), "{output}");
+    let (demo, job) = typed.split_first().unwrap();
+    // The demo's daemons outlive the shell, and its output ends with the command that stops them.
+    let script = format!(
+        "stop=$({demo} 2>&1 | tee /dev/stderr | sed -n 's/^Stop them: \\(.*\\) &&.*/\\1/p')\n\
+         trap \"$stop\" EXIT\n{}",
+        job.join("\n")
+    );
+    let output = run_script("README.md", &format!("PATH=$PWD/target/debug:$PATH\n{script}"));
     for shown in block.lines().filter(|line| !line.starts_with("$ ")) {
-        // The README omits columns, and each run has its own ids.
-        let words: Vec<&str> =
-            shown.split_whitespace().filter(|it| !it.starts_with("job_")).collect();
-        let is_printed = output.lines().any(|line| words.iter().all(|word| line.contains(word)));
-        assert!(is_printed, "`{shown}` is not in:\n{output}");
+        assert!(output.lines().any(|line| line == shown), "`{shown}` is not in:\n{output}");
     }
 }
 
