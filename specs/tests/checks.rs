@@ -205,7 +205,7 @@ fn commits_renames_and_new_files_select_their_parts() {
     stdout(repository.run("git checkout --quiet -b topic"));
     repository.write("src/b/notes.md", "");
     assert!(names("").is_empty(), "the last row that matches counts");
-    repository.write("new/größe 1", "");
+    repository.write("new/\"größe\" 1", "");
     assert_eq!(names(""), ["c"]);
     stdout(repository.run("git mv src/b/old src/moved"));
     repository.commit();
@@ -237,6 +237,14 @@ fn an_interrupted_or_failed_run_continues_until_a_source_changes() {
     assert_eq!(run(".ci/long --restart"), "abc 1");
     repository.write("source", "changed");
     assert_eq!(run(".ci/long"), "abc 1");
+    repository.commit();
+    assert_eq!(run(".ci/long"), "b 1", "a commit changes no source");
+    assert_eq!(run("SEED=7 .ci/long"), "abc 1");
+    repository.write("target/a", "printf edited >source");
+    assert_eq!(run(".ci/long --restart"), "abc 1");
+    repository.write("target/a", "true");
+    repository.write("source", "changed");
+    assert_eq!(run(".ci/long"), "abc 1", "these steps have passed only with other sources");
     repository.write("target/b", "true");
     assert_eq!(run(".ci/long"), "b 0");
     assert_eq!(run(".ci/long"), "abc 0", "a complete run leaves no record");
