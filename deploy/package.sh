@@ -22,6 +22,10 @@ require() { # format, program, its Debian package
 }
 
 (($# > 0)) || set -- all
+if [[ "$*" != prometheus ]] && ! command -v cargo >/dev/null; then
+    echo "error: cargo is not on the PATH; run this command as the user who has installed Rust, without sudo" >&2
+    exit 2
+fi
 # Before the build, which takes many minutes.
 for what; do
     case $what in

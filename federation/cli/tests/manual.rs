@@ -65,10 +65,11 @@ fn readme_job_prints_the_output_in_the_readme() {
     let typed: Vec<&str> = block.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     let (demo, job) = typed.split_first().unwrap();
     // The demo's daemons outlive the shell, and its output ends with the command that stops them.
+    // `set -e` would overlook a failure to the left of `&&`.
     let script = format!(
         "stop=$({demo} 2>&1 | tee /dev/stderr | sed -n 's/^Stop them: \\(.*\\) &&.*/\\1/p')\n\
          trap \"$stop\" EXIT\n{}",
-        job.join("\n")
+        job.join("\n").replace(" && ", "; ")
     );
     let output = run_script("README.md", &format!("PATH=$PWD/target/debug:$PATH\n{script}"));
     for shown in block.lines().filter(|line| !line.starts_with("$ ")) {
