@@ -67,6 +67,11 @@ class Failures(EngineTest):
         self.assertEqual([(ada.home / name).read_text() for name in ["started", "finished"]], ["0\n", "0\n"])
         self.wait_until_released(site, seconds=120)
 
+    def resume_drained_machines(self) -> None:
+        """After a crash, slurmctld reuses job ids, and drains each machine that still runs such an id."""
+        for machine in self.cluster.run("sinfo", "--noheader", "--Node", "--partition=gpu", "--states=drain", "-o%N"):
+            self.cluster.run("scontrol", "update", f"nodename={machine}", "state=resume")
+
     def test_fifty_jobs_finish_while_slurmctld_the_engine_and_the_leader_fail(self) -> None:
         site = self.found("--node-lease=60s", controllers=3)
         engine = self.add_engine(site, "--max-nodes=8")
@@ -77,13 +82,19 @@ class Failures(EngineTest):
         finished = ada.home / "finished"
         finished.touch()
         finished.chmod(0o666)
+
+        def is_done() -> bool:
+            self.resume_drained_machines()
+            return len(set(finished.read_text().split())) == len(jobs)
+
         faults = 0
         # After a crash, slurmctld kills the jobs that it has forgotten. Their leases expire only under a stable leader.
-        while faults < 12 and len(set(finished.read_text().split())) < len(jobs):
+        while faults < 12 and not is_done():
             time.sleep(rng.uniform(1, 8))
             victims = [lambda: self.cluster.controller, lambda: engine, site.leader]
             victims[faults % len(victims)]().interrupt(rng)
             faults += 1
+        site.wait_until(f"all jobs have finished with SEED={seed}", is_done, seconds=600, pause=2)
         self.assertEqual([ada.wait(job)["exit_code"] for job in jobs], [0] * 50)
         self.assertFalse((ada.home / "two-copies").exists())
         self.assertEqual(len(finished.read_text().split()), 50)
