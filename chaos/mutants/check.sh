@@ -10,7 +10,7 @@
 #   # Promise: S1        the promise of specs/manual/concepts.md that the bug endangers
 #   # The bug: …
 #   # World: --billing   optional: the simulator runs only this world
-#   # Seed: 42           the seed that is tried first
+#   # Seed: 42           optional: the seed that is tried first
 #
 # If that seed no longer finds the bug, SEEDS (default 0..2000) are tried. `chaos mutants` checks the
 # patches in shells/. JOBS (default: all processors) and CARGO_TARGET_DIR may be set.
