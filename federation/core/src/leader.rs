@@ -74,7 +74,6 @@ use token_sweep::TokenSweep;
 pub use alarm::Alarm;
 pub use files::transfers::StoreNews;
 pub use indexes::Standby;
-pub use nodes::report_interval::{is_large_site, long_report_interval};
 pub use outliers::watch::ComparedCounts;
 
 /// Interval between two checks of nodes, peers and grants. Their timeouts are seconds long.

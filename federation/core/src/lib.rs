@@ -105,9 +105,7 @@ pub use leader::placement::capacity_index::{
 pub use leader::placement::fragmentation::FragmentationScorer;
 pub use leader::placement::score;
 pub use leader::reservation::{ReserveAsk, choose};
-pub use leader::{
-    Alarm, ComparedCounts, Leader, Standby, StoreNews, is_large_site, long_report_interval,
-};
+pub use leader::{Alarm, ComparedCounts, Leader, Standby, StoreNews};
 pub use rules::access::{
     CallingAttempt, KeyCheck, Principal, authenticate, check_controller_key, check_node_key,
     first_use, invalid_key, principal_of,
@@ -147,10 +145,12 @@ pub use rules::pushed_sets::{check_owner, check_push, may_be_at};
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use rules::restart::check_restart;
+pub use rules::script_numbers::{array_elements, numbered_jobs, scripts_from};
 pub use rules::sessions::{
     SessionPlace, authorize_session, check_session_user, is_web_gateway, locate_session, may_serve,
     node_rank_of, session_tenant,
 };
+pub use rules::site_size::{is_large_site, long_report_interval};
 pub use rules::sso::{
     ID_TOKEN_AGE_MAX, MappedRights, SignInPlan, plan_sign_in, sso_provider, users_of,
 };
@@ -193,7 +193,6 @@ pub use state::{LogKey, PushedSet};
 pub use view::api_tokens::api_token_views;
 pub use view::buckets::import_view;
 pub use view::changes::{ChangeLog, ChangedObject, ObjectChange};
-pub use view::client::script_numbers::{array_elements, numbered_jobs, scripts_from};
 pub use view::client::{
     ArrayElements, GrantPlace, JobQuery, JobScope, LoanPlace, Outlines, check_filter, count_states,
     gpu_views, gpu_views_of, grant_views, ids_from, if_submitted, job_state, job_status, job_view,

@@ -43,12 +43,13 @@ use crate::command::{
     ClearNodeSuspicion, Command, EndPermits, EvictJobs, PermitBurnIns, RecordParts, RegisterNode,
     StopStalledLease,
 };
+use crate::rules::site_size::{idle_report_interval, long_report_interval};
 use crate::state::{Lease, Node, State};
 use burn_in_permits::PendingBurnIns;
 use checkpoints::CheckpointTimes;
 use drain_deadlines::DrainDeadlines;
 use failed_gangs::FailedGangs;
-use report_interval::{idle_report_interval, is_settled, long_report_interval, packet_span};
+use report_interval::{is_settled, packet_span};
 use stalls::Stalls;
 use tracked_node::{TrackedNode, TrackedNodes};
 

@@ -2,7 +2,6 @@
 
 pub(super) mod job_query;
 pub(super) mod listing;
-pub(crate) mod script_numbers;
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;

@@ -9,8 +9,8 @@ use specs::wire::client::{JobCounts, JobGroup, JobOverviewQuery};
 
 use super::client::ids_from;
 use super::client::listing::has_failed;
-use super::client::script_numbers::numbered_jobs;
 use crate::rules::access::Principal;
+use crate::rules::script_numbers::numbered_jobs;
 use crate::state::{Job, JobPhase, State};
 
 /// Most rows of a page.

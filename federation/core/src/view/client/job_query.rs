@@ -11,8 +11,8 @@ use specs::job::script_number::ScriptNumber;
 use specs::unit::{Millis, Timestamp};
 
 use super::job_state;
-use super::script_numbers::numbered_jobs;
 use crate::rules::access::Principal;
+use crate::rules::script_numbers::numbered_jobs;
 use crate::state::{Job, State};
 use crate::view::why::messages::span;
 
