@@ -28,7 +28,7 @@ export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=256
 
 copy="$(mktemp -d)"
 trap 'rm -rf "$copy"' EXIT
-readonly crates=(specs fabric/core federation/core gpu-agent/core chaos/scenario chaos/sim)
+readonly crates=(specs fabric/core federation/state federation/core gpu-agent/core chaos/scenario chaos/sim)
 
 # What cargo needs, with fresh times: with old ones it would not build anew.
 fresh_copy() {

@@ -32,12 +32,20 @@ const CORE: Kind = Kind::Core { optional: &[] };
 const CRATES: &[Rule] = &[
     Rule { path: "specs", may_use: &[], kind: Kind::Core { optional: &["serde-saphyr", "toml"] } },
     Rule { path: "fabric/core", may_use: &["specs"], kind: CORE },
-    Rule { path: "federation/core", may_use: &["specs"], kind: CORE },
+    Rule { path: "federation/state", may_use: &["specs"], kind: CORE },
+    Rule { path: "federation/core", may_use: &["specs", "federation/state"], kind: CORE },
     Rule { path: "gpu-agent/core", may_use: &["specs"], kind: CORE },
     Rule { path: "chaos/scenario", may_use: &["specs"], kind: CORE },
     Rule {
         path: "chaos/sim",
-        may_use: &["specs", "chaos/scenario", "fabric/core", "federation/core", "gpu-agent/core"],
+        may_use: &[
+            "specs",
+            "chaos/scenario",
+            "fabric/core",
+            "federation/state",
+            "federation/core",
+            "gpu-agent/core",
+        ],
         kind: Kind::Simulator,
     },
     Rule { path: "federation/harness", may_use: &[], kind: Kind::Shell },
@@ -85,7 +93,7 @@ const CRATES: &[Rule] = &[
     },
     Rule {
         path: "federation/raft",
-        may_use: &["specs", "federation/core", "federation/wal", "fabric/quic", "fabric/daemon"],
+        may_use: &["specs", "federation/state", "federation/wal", "fabric/quic", "fabric/daemon"],
         kind: Kind::Shell,
     },
     Rule {
@@ -94,6 +102,7 @@ const CRATES: &[Rule] = &[
             "specs",
             "federation/client",
             "federation/oidc",
+            "federation/state",
             "federation/core",
             "federation/wal",
             "federation/raft",
@@ -166,10 +175,11 @@ const CONFINED: &[(&str, &str, &str)] = &[
     ("quinn-proto", "fabric/quic", "fabric/quic/"),
 ];
 
-/// The folders of a crate, from the bottom up: code names its own folder and those before it. In
-/// `federation/core` all but the last two must be the same on every member of a site's group.
-const LAYERS: &[(&str, &[&str])] =
-    &[("federation/core/src/", &["state", "command", "rules", "apply", "leader", "view"])];
+/// The folders of a crate, from the bottom up: code names its own folder and those before it.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("federation/state/src/", &["state", "command", "rules", "apply"]),
+    ("federation/core/src/", &["leader", "view"]),
+];
 
 /// Its planted cases name what others may not.
 const THIS_FILE: &str = "specs/tests/architecture.rs";
@@ -521,20 +531,20 @@ fn a_manifest_with_another_name_or_its_own_lints_is_found() {
 #[test]
 fn a_planted_name_of_a_folder_above_is_found() {
     let cases = [
-        ("apply/job.rs", "use crate::leader::Leader;", 1),
-        ("apply.rs", "use crate::{\n    leader::{Leader, view},\n    state, view,\n};", 2),
+        ("rules/fits.rs", "use crate::apply::job;", 1),
+        ("command.rs", "use crate::{\n    rules::{Window, apply},\n    state, apply,\n};", 2),
         ("state.rs", "let it = crate::rules::fits::promised(state, id);", 1),
-        ("leader/orders.rs", "use crate::apply::job;\nuse crate::state::{Job, view};", 0),
-        ("apply/job.rs", "// crate::leader proposes it.", 0),
-        ("apply/job.rs", "#[cfg(test)]\nmod tests {\n    use crate::leader::Leader;\n}", 0),
-        ("apply/restore/tests.rs", "use crate::leader::Leader;", 0),
-        ("lib.rs", "use crate::view::why;", 0),
+        ("rules/quota.rs", "use crate::command::Reply;\nuse crate::state::{Job, apply};", 0),
+        ("rules/fits.rs", "// crate::apply checks it again.", 0),
+        ("rules/fits.rs", "#[cfg(test)]\nmod tests {\n    use crate::apply::apply;\n}", 0),
+        ("state/table/tests.rs", "use crate::apply::apply;", 0),
+        ("lib.rs", "use crate::apply::job;", 0),
     ];
     for (path, text, wanted) in cases {
-        let faults = layer_faults(&format!("federation/core/src/{path}"), text);
+        let faults = layer_faults(&format!("federation/state/src/{path}"), text);
         assert_eq!(faults.len(), wanted, "{path}: {text}: {faults:?}");
     }
-    assert_eq!(layer_faults("federation/cli/src/state.rs", "use crate::leader::x;").len(), 0);
+    assert_eq!(layer_faults("federation/cli/src/state.rs", "use crate::apply::x;").len(), 0);
 }
 
 #[test]

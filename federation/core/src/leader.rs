@@ -43,18 +43,17 @@ mod token_sweep;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::{restore, start_wait};
+use federation_state::command::{Command, EndRecovery};
+use federation_state::rules::lend;
+use federation_state::rules::metering::batches::outbox_for;
+use federation_state::state::State;
 use specs::fault::Fault;
 use specs::id::{NodeId, SiteId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{NodeOrders, NodeReport};
 use specs::wire::peer::{PeerOrders, PeerReport, ProofKey, ShownProof};
 
-use crate::apply::restore;
-use crate::apply::start_wait;
-use crate::command::{Command, EndRecovery};
-use crate::rules::lend;
-use crate::rules::metering::batches::outbox_for;
-use crate::state::State;
 use archive::{Archivist, Retention};
 use clock::LeaderClock;
 use engines::exits::Exits;

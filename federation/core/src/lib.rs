@@ -1,5 +1,4 @@
-//! The agreed state of a site, the commands that change it, and the decisions of its leader. No IO
-//! and no clock.
+//! The decisions of a site's leader, and the views of its state. No IO and no clock.
 //!
 //! ```text
 //!            reports ─▶ Leader ─▶ Command ─▶ (the shell's log) ─▶ apply ─▶ State, effects
@@ -8,93 +7,127 @@
 //! ```
 //!
 //! # Invariants
-//! * `apply` is total and deterministic: it uses no clock, no randomness and no unordered map. An
-//!   obsolete command changes only the revision.
-//! * A command that ends something identifies it exactly: a suspicion by the revision at which it
-//!   was applied, an agent by its incarnation, a lease by an id that is never reused, a home's
-//!   orders by their revision.
-//! * A job's epochs only grow. A new one begins only after the previous attempt is known to have
-//!   ended, or after its lease or loan has certainly expired.
-//! * `apply` rechecks everything that a plan proposes.
+//! * Nothing here has to be equal on two controllers, so it may change from one release to the next.
+//!   The leader only proposes; `apply` in `federation-state` checks each proposal again.
+//! * The leader's memory is lost with its leadership. What must last is a command.
 //!
-//! Deliberately absent: certificates and signatures (`fabric-quic`), and replication and storage of the log
-//! (`federation-controller`, `federation-wal`).
+//! Released programs name parts of `federation-state` through this crate. New items of that crate
+//! need no line here: its modules are public.
 #![no_std]
 
 extern crate alloc;
 
-mod apply;
-mod command;
 mod leader;
-mod rules;
-mod state;
 mod view;
 
-pub use apply::access::authority::adopt_authority;
-pub use apply::access::machines::older_node_keys;
-pub use apply::access::revocations::{ListStatus, list_status, list_update};
-pub use apply::access::users::{active_jobs, no_user, unknown_accounts};
-pub use apply::address::own_addresses;
-pub use apply::archive::{ArchivedJob, leaving};
-pub use apply::breaker::limits;
-pub use apply::burn_in::permitted;
-pub use apply::effect::{Effect, JournalRecord, JournalRecords};
-pub use apply::invariant::{Violation, check};
-pub use apply::preemption::{PREEMPTIONS_MAX, SPARED_FOR};
-pub use apply::remove_node::{in_use, waits_there};
-pub use apply::restore::{RestorePlan, RestoreSummary, reign, restore};
-pub use apply::site::check_role;
-pub use apply::version::{KNOWN, raised_by};
-pub use apply::{apply, apply_with_journals};
-#[cfg(feature = "next")]
-pub use command::Note;
-pub use command::{
-    AcceptNode, AcceptPeer, AddController, AddPeer, AdmitDependentJobs, AdmitJobs, ArchiveJobs,
-    Assignment, AssignmentPlace, AttemptKey, CancelJob, CancelJobs, ClearNodeSuspicion, Command,
-    CommitPlan, CordonGpu, CreateGrant, CreateReservation, DeleteReservation, DrainNode,
-    EndOldTerms, EndPermits, EnrolNode, EvictJobs, ExpireGrant, FenceNode, FoundSite, GrantPart,
-    IssueNodesToken, IssueToken, LeasePlan, LoanPlan, MarkNode, MoveController, MovePeer,
-    NewPermit, PartPlan, PeerRecord, PermitBurnIns, PermitEnd, PreemptJobs, RecallGrant,
-    ReclaimGpus, ReclaimLoans, RecordFeatures, RecordHealth, RecordParts, RecordProofs,
-    RegisterNode, RemoveController, RemoveDataSet, RemoveNode, RemoveQuota, RemoveToken, Reply,
-    RequestBurnIns, ResolvedDependency, ReturnGrant, SetCosts, SetDataSet, SetHealthLimits,
-    SetLink, SetPriorities, SetQuota, SetSite, SetTimeLimit, SetTrust, SetVersion, SetWeights,
-    SuspectNode, SuspectPeer, WithdrawLoans,
+pub use federation_state::apply::access::authority::adopt_authority;
+pub use federation_state::apply::access::machines::older_node_keys;
+pub use federation_state::apply::access::revocations::{ListStatus, list_status, list_update};
+pub use federation_state::apply::access::users::{active_jobs, no_user, unknown_accounts};
+pub use federation_state::apply::address::own_addresses;
+pub use federation_state::apply::archive::{ArchivedJob, leaving};
+pub use federation_state::apply::breaker::limits;
+pub use federation_state::apply::burn_in::permitted;
+pub use federation_state::apply::effect::{Effect, JournalRecord, JournalRecords};
+pub use federation_state::apply::invariant::{Violation, check};
+pub use federation_state::apply::preemption::{PREEMPTIONS_MAX, SPARED_FOR};
+pub use federation_state::apply::remove_node::{in_use, waits_there};
+pub use federation_state::apply::restore::{RestorePlan, RestoreSummary, reign, restore};
+pub use federation_state::apply::site::check_role;
+pub use federation_state::apply::version::{KNOWN, raised_by};
+pub use federation_state::apply::{apply, apply_with_journals};
+pub use federation_state::command::*;
+pub use federation_state::rules::access::{
+    CallingAttempt, KeyCheck, Principal, authenticate, check_controller_key, check_node_key,
+    first_use, invalid_key, principal_of,
 };
-pub use command::{AddEndpointKey, RemoveEndpointKey};
-pub use command::{
-    AddUser, AddUserToken, Audited, Committed, CountedRefusal, MergeRevocations, NewToken,
-    RecordKey, RecordPeerRevocations, RecordRefusals, RedeemLogin, RefusedRequest, RemoveUser,
-    RetireNodeKeys, RevokeController, RevokeNode, RevokeUserKey, UpdateUser,
+pub use federation_state::rules::account::{check_not_revived, is_purged};
+pub use federation_state::rules::api_tokens::{REUSABLE_TTL_MAX, token_ttl_max};
+pub use federation_state::rules::authority::{check_rotation, is_key_listed, member_keys};
+pub use federation_state::rules::buckets::endpoints::check_buckets;
+pub use federation_state::rules::credentials::check_secrets;
+pub use federation_state::rules::data_sets::default_data_owner;
+pub use federation_state::rules::endpoint_keys::endpoint_visitor;
+pub use federation_state::rules::files::access::{
+    FolderCaller, check_list, check_read, check_write,
 };
-pub use command::{
-    AdvanceReboots, CallBackJobs, EndReboot, GrowJob, OrderReboot, RecordImage, RecordIsolation,
-    RecoverFromRollback, RemoveAccount, RemoveSecret, RenameNode, RequestReboots, RequeueJob,
-    RestartJob, SetCpuQuota, SetIsolation, SetRegistryLogin, SetSecret,
+pub use federation_state::rules::files::cached_copies::{CacheCheck, check_hosted_copies};
+pub use federation_state::rules::files::copies::select_dropped_copies;
+pub use federation_state::rules::files::imports::imported_folders;
+pub use federation_state::rules::files::incomplete::{is_replaceable, needs_rerun};
+pub use federation_state::rules::files::inputs::{
+    check_home, check_source_jobs, inherit_residency, upload_placement,
 };
-pub use command::{AllocationTime, CountAllocations, CountReservations};
-pub use command::{
-    AnswerBatch, CloseMonths, DeleteRecovered, EnterCredit, MarkBudget, RecordTariff, RecoverUsage,
-    ReviewMeters, SetBudget, SetPrices, SetSpentBudgets, SettleBatch,
+pub use federation_state::rules::files::logs::{check_keeps_output, log_status};
+pub use federation_state::rules::files::mounts::resolve_mounts;
+pub use federation_state::rules::files::notebooks::{check_notebook_access, notebook_sources};
+pub use federation_state::rules::files::space::{
+    SpaceShortage, WriteKind, evictable_bytes, select_evictions,
 };
-pub use command::{BeginDataPush, CommitDataPush};
-pub use command::{BucketAssignment, ChangeExports, OpenImport, UpdateBucketTasks};
-pub use command::{CloseRequest, CreateRequests, DeleteRequest, EnrolTemporaryNode, RecordEngine};
-pub use command::{CreateApiToken, ForgetExpiredTokens, SetTokenLimit};
-pub use command::{
-    DeleteJobFiles, DropCopies, EndFileWaits, EnrolStore, EvictFolders, JobFileWait, LoseFolders,
-    RecordFolder, RemoveStore, RequestSnapshots, SetStorageLimit, StoreRemoval, UpdateStore,
-    WriteOrigin,
+pub use federation_state::rules::files::stores::{built_in_store, sole_folders, takes_new_files};
+pub use federation_state::rules::goodput::job_goodput;
+pub use federation_state::rules::group_rights::{loss_remark, sign_in_warning};
+pub use federation_state::rules::health::asks_for_proofs;
+pub use federation_state::rules::host_network::NetworkUser;
+pub use federation_state::rules::job_calls::{calling_lease, principal_of_attempt};
+pub use federation_state::rules::metering::batches::current_batch;
+pub use federation_state::rules::metering::closes::{closes_of, open_reason};
+pub use federation_state::rules::metering::gaps::{
+    BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches,
 };
-pub use command::{EndAllocation, RecordStartup, RefuseJobs, RefusedJob, ReshapeJobs};
-pub use command::{EndSession, LimitToGroups, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
-pub use command::{HoldJobs, SetNetworkChecks, SignalJob};
-pub use command::{PrepareAuthority, RotateAuthority};
-pub use command::{
-    RecallGuests, RemovePeer, SetDefaultNotice, SetLendRule, SetPeering, SetYieldingHomes,
-    WithdrawJobs,
+pub use federation_state::rules::network_faults::checked_gang_nodes;
+pub use federation_state::rules::pod_fields::check_pod_fields;
+pub use federation_state::rules::pod_secrets::{secrets_remark, with_account_secrets};
+pub use federation_state::rules::pushed_sets::{check_owner, check_push, may_be_at};
+pub use federation_state::rules::quota::{check_cpu_quota, with_priority};
+pub use federation_state::rules::reservation::{Window, check_named as check_named_reservation};
+pub use federation_state::rules::restart::check_restart;
+pub use federation_state::rules::script_numbers::{array_elements, numbered_jobs, scripts_from};
+pub use federation_state::rules::sessions::{
+    SessionPlace, authorize_session, check_session_user, is_web_gateway, locate_session, may_serve,
+    node_rank_of, session_tenant,
 };
-pub use command::{RecordPeerKeys, ResealCredential};
+pub use federation_state::rules::site_size::{is_large_site, long_report_interval};
+pub use federation_state::rules::sso::{
+    ID_TOKEN_AGE_MAX, MappedRights, SignInPlan, plan_sign_in, sso_provider, users_of,
+};
+pub use federation_state::rules::successors::inherit_from_parent;
+pub use federation_state::state::Sponsor;
+pub use federation_state::state::access::{
+    AccessHead, ChainHash, EndpointKey, FIRST_ADMIN, FormerName, KeyHolder, KeyRecord, User,
+};
+pub use federation_state::state::authority::{FormerKey, SiteAuthority};
+pub use federation_state::state::buckets::{BucketTask, BucketTry, JobResidency};
+pub use federation_state::state::charge::account_of;
+pub use federation_state::state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
+pub use federation_state::state::few::Few;
+pub use federation_state::state::lease_spec::LeaseSpec;
+pub use federation_state::state::maintenance::{NodeHistory, Reboot};
+pub use federation_state::state::scripts::NumberSet;
+pub use federation_state::state::snapshot_chunk::{
+    CHUNK_BYTES_MAX, Chunk, ChunkError, StateBuilder,
+};
+pub use federation_state::state::table::{Index, Table};
+pub use federation_state::state::uid_pool::{AccountIdentity, GuestAccount, SpentUids};
+pub use federation_state::state::yielding::{ServiceRecord, YieldReason};
+pub use federation_state::state::{
+    AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, CredentialKey, DeletedGuest,
+    DrainNote, Gpu, GpuCondition, Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node,
+    NodeAllocation, Peer, PeerKeys, Permit, PermitKind, RegistryLogin, Reservation, SealedSecret,
+    Secret, State, StopReason, Token, TokenKind, VerifiedProof,
+};
+pub use federation_state::state::{
+    AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, StartupMeter,
+};
+pub use federation_state::state::{
+    FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
+    StoredPart,
+};
+pub use federation_state::state::{
+    FormerPeer, GoodputRecord, GuestTerms, Peering, Recall, RecallHold, RecallReason, Repair,
+    StartWait,
+};
+pub use federation_state::state::{LogKey, PushedSet};
 pub use leader::archive::Retention;
 pub use leader::class_capacity::capacity;
 pub use leader::placement::capacity_index::{
@@ -106,90 +139,7 @@ pub use leader::placement::fragmentation::FragmentationScorer;
 pub use leader::placement::score;
 pub use leader::reservation::{ReserveAsk, choose};
 pub use leader::{Alarm, ComparedCounts, Leader, Standby, StoreNews};
-pub use rules::access::{
-    CallingAttempt, KeyCheck, Principal, authenticate, check_controller_key, check_node_key,
-    first_use, invalid_key, principal_of,
-};
-pub use rules::account::{check_not_revived, is_purged};
-pub use rules::api_tokens::{REUSABLE_TTL_MAX, token_ttl_max};
-pub use rules::authority::{check_rotation, is_key_listed, member_keys};
-pub use rules::buckets::endpoints::check_buckets;
-pub use rules::credentials::check_secrets;
-pub use rules::data_sets::default_data_owner;
-pub use rules::endpoint_keys::endpoint_visitor;
-pub use rules::files::access::{FolderCaller, check_list, check_read, check_write};
-pub use rules::files::cached_copies::{CacheCheck, check_hosted_copies};
-pub use rules::files::copies::select_dropped_copies;
-pub use rules::files::imports::imported_folders;
-pub use rules::files::incomplete::{is_replaceable, needs_rerun};
-pub use rules::files::inputs::{
-    check_home, check_source_jobs, inherit_residency, upload_placement,
-};
-pub use rules::files::logs::{check_keeps_output, log_status};
-pub use rules::files::mounts::resolve_mounts;
-pub use rules::files::notebooks::{check_notebook_access, notebook_sources};
-pub use rules::files::space::{SpaceShortage, WriteKind, evictable_bytes, select_evictions};
-pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
-pub use rules::goodput::job_goodput;
-pub use rules::group_rights::{loss_remark, sign_in_warning};
-pub use rules::health::asks_for_proofs;
-pub use rules::host_network::NetworkUser;
-pub use rules::job_calls::{calling_lease, principal_of_attempt};
-pub use rules::metering::batches::current_batch;
-pub use rules::metering::closes::{closes_of, open_reason};
-pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
-pub use rules::network_faults::checked_gang_nodes;
-pub use rules::pod_fields::check_pod_fields;
-pub use rules::pod_secrets::{secrets_remark, with_account_secrets};
-pub use rules::pushed_sets::{check_owner, check_push, may_be_at};
-pub use rules::quota::{check_cpu_quota, with_priority};
-pub use rules::reservation::{Window, check_named as check_named_reservation};
-pub use rules::restart::check_restart;
-pub use rules::script_numbers::{array_elements, numbered_jobs, scripts_from};
-pub use rules::sessions::{
-    SessionPlace, authorize_session, check_session_user, is_web_gateway, locate_session, may_serve,
-    node_rank_of, session_tenant,
-};
-pub use rules::site_size::{is_large_site, long_report_interval};
-pub use rules::sso::{
-    ID_TOKEN_AGE_MAX, MappedRights, SignInPlan, plan_sign_in, sso_provider, users_of,
-};
-pub use rules::successors::inherit_from_parent;
 pub use specs::job::packed::PackedSpec;
-pub use state::Sponsor;
-pub use state::access::{
-    AccessHead, ChainHash, EndpointKey, FIRST_ADMIN, FormerName, KeyHolder, KeyRecord, User,
-};
-pub use state::authority::{FormerKey, SiteAuthority};
-pub use state::buckets::{BucketTask, BucketTry, JobResidency};
-pub use state::charge::account_of;
-pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
-pub use state::few::Few;
-pub use state::lease_spec::LeaseSpec;
-pub use state::maintenance::{NodeHistory, Reboot};
-pub use state::scripts::NumberSet;
-pub use state::snapshot_chunk::{CHUNK_BYTES_MAX, Chunk, ChunkError, StateBuilder};
-pub use state::table::{Index, Table};
-pub use state::uid_pool::{AccountIdentity, GuestAccount, SpentUids};
-pub use state::yielding::{ServiceRecord, YieldReason};
-pub use state::{
-    AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, CredentialKey, DeletedGuest,
-    DrainNote, Gpu, GpuCondition, Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node,
-    NodeAllocation, Peer, PeerKeys, Permit, PermitKind, RegistryLogin, Reservation, SealedSecret,
-    Secret, State, StopReason, Token, TokenKind, VerifiedProof,
-};
-pub use state::{
-    AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, StartupMeter,
-};
-pub use state::{
-    FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
-    StoredPart,
-};
-pub use state::{
-    FormerPeer, GoodputRecord, GuestTerms, Peering, Recall, RecallHold, RecallReason, Repair,
-    StartWait,
-};
-pub use state::{LogKey, PushedSet};
 pub use view::api_tokens::api_token_views;
 pub use view::buckets::import_view;
 pub use view::changes::{ChangeLog, ChangedObject, ObjectChange};

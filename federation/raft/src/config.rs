@@ -4,7 +4,7 @@ mod election_timeout;
 
 use std::path::PathBuf;
 
-use federation_core::KNOWN;
+use federation_state::apply::version::KNOWN;
 use federation_wal::SEGMENT_BYTES;
 use openraft::{Config, ConfigError, SnapshotPolicy};
 use specs::id::ControllerId;

@@ -52,7 +52,7 @@ pub use config::{
     COMMAND_MAX_BYTES, CutLog, ElectionTimeout, ElectionTimeoutError, KEPT_ENTRIES, RaftConfig,
     SNAPSHOT_BYTES, SNAPSHOT_ENTRIES,
 };
-pub use federation_core::Committed;
+pub use federation_state::command::Committed;
 pub use members::REACHABLE_SPAN;
 pub use members::{Member, MembersWithout};
 pub use node::{FoundError, Leadership, RaftMetricsView, RaftNode};

@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 
 use fabric_quic::env::Env;
-use federation_core::State;
+use federation_state::state::State;
 use federation_wal::{Disk, LOCK_FILE, RealDisk, Report, inspect};
 use openraft::impls::BasicNode;
 use specs::codec::Message;

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use fabric_quic::env::Env;
-use federation_core::{Command, State};
+use federation_state::command::Command;
+use federation_state::state::State;
 use futures::stream;
 use openraft::impls::BasicNode;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine};

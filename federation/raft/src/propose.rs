@@ -12,7 +12,7 @@
 //! independently, each with its own reply and revision.
 
 use fabric_quic::env::Env;
-use federation_core::{Committed, Reply};
+use federation_state::command::{Committed, Reply};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::errors::{ClientWriteError, ForwardToLeader, RaftError};

@@ -1,7 +1,7 @@
 //! Raises the version of the site once every member supports the next.
 
 use fabric_quic::pool::CONTROL;
-use federation_core::{Command, SetVersion};
+use federation_state::command::{Command, SetVersion};
 use futures::future::join_all;
 use specs::codec::Message;
 use specs::id::ControllerId;

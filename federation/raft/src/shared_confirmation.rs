@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use fabric_quic::env::BoxFuture;
-use federation_core::State;
+use federation_state::state::State;
 use futures::FutureExt;
 use futures::future::Shared;
 use parking_lot::Mutex;

@@ -7,7 +7,8 @@ use std::sync::{Arc, Weak};
 
 use fabric_quic::env::{BoxFuture, Env};
 use fabric_quic::pool::Pool;
-use federation_core::{State, is_large_site};
+use federation_state::rules::site_size::is_large_site;
+use federation_state::state::State;
 use federation_wal::{Config as WalConfig, Disk, Environment, OpenError, RealDisk, has_torn_tail};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ConfigError, RaftMetrics};

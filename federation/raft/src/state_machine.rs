@@ -15,9 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fabric_quic::env::Env;
-use federation_core::{
-    Command, Effect, JournalRecords, Reply, State, apply_with_journals, is_large_site, leaving,
-};
+use federation_state::apply::apply_with_journals;
+use federation_state::apply::archive::leaving;
+use federation_state::apply::effect::{Effect, JournalRecords};
+use federation_state::command::{Command, Reply};
+use federation_state::rules::site_size::is_large_site;
+use federation_state::state::State;
 use futures::{Stream, StreamExt};
 use openraft::storage::{
     ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot,

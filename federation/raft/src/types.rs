@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use federation_core::{Command, Reply};
+use federation_state::command::{Command, Reply};
 use openraft::impls::{BasicNode, leader_id_std};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use specs::codec::{Blob, DecodeError, Message, Reader, Value, Wire, put_encoded};

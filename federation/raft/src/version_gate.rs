@@ -14,7 +14,9 @@
 use std::io;
 use std::sync::Arc;
 
-use federation_core::{Command, KNOWN, State, raised_by};
+use federation_state::apply::version::{KNOWN, raised_by};
+use federation_state::command::Command;
+use federation_state::state::State;
 use federation_wal::Disk;
 use specs::fault::{Fault, FaultCode};
 use specs::version::{ClusterVersion, Versions};

@@ -3,15 +3,15 @@
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use federation_state::apply::archive::{is_over, may_leave};
+use federation_state::command::ArchiveJobs;
+use federation_state::rules::files::notebooks::has_notebook_save;
+use federation_state::state::State;
 use specs::id::RequestId;
 use specs::unit::Millis;
 
 use super::clock::LeaderClock;
 use super::files::pending::FilesInTransit;
-use crate::apply::archive::{is_over, may_leave};
-use crate::command::ArchiveJobs;
-use crate::rules::files::notebooks::has_notebook_save;
-use crate::state::State;
 
 /// The number of newest ended jobs that stay in the state. They need some tens of megabytes on each
 /// controller, and are more than a listing usually shows.

@@ -4,15 +4,14 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::capacity::attribute;
+use federation_state::rules::{peer_proofs, resources};
+use federation_state::state::cpu_memory::CpuMemory;
+use federation_state::state::{Node, State};
 use specs::id::GpuClass;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 use specs::wire::peer::{ClassCapacity, REPORTED_ATTRIBUTES_MAX};
-
-use crate::rules::capacity::attribute;
-use crate::rules::{peer_proofs, resources};
-use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Node, State};
 
 /// The capacity of a class without any GPUs.
 pub(crate) fn empty(class: &GpuClass) -> ClassCapacity {

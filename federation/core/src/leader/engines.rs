@@ -23,6 +23,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::command::{Command, DeleteRequest, RecordEngine};
+use federation_state::state::{Node, NodeRequest, RequestedAttempt, State};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{NodeId, NodeRequestId, SiteId};
 use specs::unit::{Instant, Millis};
@@ -35,8 +37,6 @@ use self::exits::ExitSearch;
 use super::clock::LeaderClock;
 use super::files::pending::FilesInTransit;
 use super::nodes::Nodes;
-use crate::command::{Command, DeleteRequest, RecordEngine};
-use crate::state::{Node, NodeRequest, RequestedAttempt, State};
 use failures::{Failures, RequestGroup};
 
 /// Most pieces of advice of one engine.

@@ -8,11 +8,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::state::Node;
+use federation_state::state::table::Table;
 use specs::id::{HeartbeatSeq, Incarnation, NodeId, Revision};
 use specs::unit::{Instant, Millis};
-
-use crate::state::Node;
-use crate::state::table::Table;
 
 /// Most questions that are remembered until their answers are acknowledged.
 const QUESTIONS_MAX: usize = 32;

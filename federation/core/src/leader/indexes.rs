@@ -4,6 +4,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::state::State;
 use specs::id::{GpuClass, Incarnation};
 use specs::job::JobSpec;
 use specs::signals::FreeNodes;
@@ -18,7 +19,6 @@ use super::placement::shapes::ShapeSearch;
 use super::placement::sites::Sites;
 use super::queue::job_groups::JobGroups;
 use super::queue::lease_ends::LeaseEnds;
-use crate::state::State;
 
 /// The indexes that are expensive to rebuild. A follower maintains them, so that it can plan as
 /// soon as it leads, however long the queue is.

@@ -3,6 +3,10 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::apply::ports::PORTS_PER_JOB;
+use federation_state::rules::network;
+use federation_state::state::table::Table;
+use federation_state::state::{Lease, State};
 use specs::id::{LeaseId, NodeId};
 use specs::isolation::destination::{AddressRange, Destination};
 use specs::isolation::network::{
@@ -11,11 +15,6 @@ use specs::isolation::network::{
 use specs::job::JobClass;
 use specs::site::each_address;
 use specs::wire::agent::NodeReport;
-
-use crate::apply::ports::PORTS_PER_JOB;
-use crate::rules::network;
-use crate::state::table::Table;
-use crate::state::{Lease, State};
 
 /// The most jobs of its own account that a job can reach.
 const REACHABLE_JOBS_MAX: usize = 256;

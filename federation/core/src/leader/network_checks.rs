@@ -19,6 +19,9 @@ mod selection;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use federation_state::command::{Command, RecordNetworkCheck, StopStalledLease, StopUnstartedGang};
+use federation_state::rules::network_faults::{checked_gang_nodes, is_unstarted, withdrawn_member};
+use federation_state::state::{Lease, State};
 use specs::id::{LeaseId, NodeId, RequestId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{NodeOrders, NodeReport};
@@ -28,9 +31,6 @@ use self::agents::{CheckAgents, RESPONSE_LIMIT};
 use self::rounds::{CheckRounds, CheckVerdicts};
 use self::selection::is_idle;
 use super::clock::LeaderClock;
-use crate::command::{Command, RecordNetworkCheck, StopStalledLease, StopUnstartedGang};
-use crate::rules::network_faults::{checked_gang_nodes, is_unstarted, withdrawn_member};
-use crate::state::{Lease, State};
 
 /// The interval between two checks of the idle nodes that have failed one.
 const RETEST_INTERVAL: Millis = Millis(300_000);

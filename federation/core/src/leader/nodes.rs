@@ -25,6 +25,13 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::{breaker, node_failures, remove_node};
+use federation_state::command::{
+    ClearNodeSuspicion, Command, EndPermits, EvictJobs, PermitBurnIns, RecordParts, RegisterNode,
+    StopStalledLease,
+};
+use federation_state::rules::site_size::{idle_report_interval, long_report_interval};
+use federation_state::state::{Lease, Node, State};
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::SignedProof;
 use specs::id::{GpuIndex, NodeId, Revision, SiteId};
@@ -38,13 +45,6 @@ use super::clock::LeaderClock;
 use super::heartbeat::NodeLiveness;
 use super::metering::readings::LatestReadings;
 use super::outliers::watch::OutlierWatch;
-use crate::apply::{breaker, node_failures, remove_node};
-use crate::command::{
-    ClearNodeSuspicion, Command, EndPermits, EvictJobs, PermitBurnIns, RecordParts, RegisterNode,
-    StopStalledLease,
-};
-use crate::rules::site_size::{idle_report_interval, long_report_interval};
-use crate::state::{Lease, Node, State};
 use burn_in_permits::PendingBurnIns;
 use checkpoints::CheckpointTimes;
 use drain_deadlines::DrainDeadlines;

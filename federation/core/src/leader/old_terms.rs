@@ -1,11 +1,10 @@
 //! After the site's terms were shortened: waits until the leases and loans that were issued under
 //! the old terms have expired.
 
+use federation_state::command::{Command, EndOldTerms};
+use federation_state::state::State;
 use specs::id::Revision;
 use specs::unit::Instant;
-
-use crate::command::{Command, EndOldTerms};
-use crate::state::State;
 
 /// Measures how long this leader has known of a change of terms.
 #[derive(Debug, Clone, Default)]

@@ -6,6 +6,11 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::apply::address::own_addresses;
+use federation_state::apply::ports::{self, PORTS_PER_JOB};
+use federation_state::apply::{self, gang_driver};
+use federation_state::rules;
+use federation_state::state::{Lease, Node, State};
 use specs::codec::{Blob, Message};
 use specs::gpu::GpuState;
 use specs::id::LeaseId;
@@ -20,12 +25,6 @@ use specs::wire::agent::{
 use specs::wire::image::{RegistryCredential, StepLogin};
 
 use super::nodes::{burn_in_permits, features, isolation, maintenance, reclaim};
-use crate::apply;
-use crate::apply::address::own_addresses;
-use crate::apply::gang_driver;
-use crate::apply::ports::{self, PORTS_PER_JOB};
-use crate::rules;
-use crate::state::{Lease, Node, State};
 
 /// The size limit for the specs of new leases or loans in one answer. A larger spec is sent alone.
 /// A host commits an answer as one command.

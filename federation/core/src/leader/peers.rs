@@ -18,6 +18,13 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::apply::peering::host::in_use;
+use federation_state::apply::peering::reclaim;
+use federation_state::command::{
+    Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer,
+};
+use federation_state::rules::{peer_proofs, resources};
+use federation_state::state::{BorrowedGrant, BorrowedGrantKey, GuestKey, Lease, State};
 use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::id::{HeartbeatSeq, Revision, SiteId};
 use specs::job::OnPartition;
@@ -36,12 +43,7 @@ use super::nodes::Nodes;
 use super::placement::file_locations::FileLocations;
 use super::placement::prefetches::Prefetches;
 use super::placement::sites::Sites;
-use crate::apply::peering::host::in_use;
-use crate::apply::peering::reclaim;
-use crate::command::{Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer};
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::{peer_proofs, resources};
-use crate::state::{BorrowedGrant, BorrowedGrantKey, GuestKey, Lease, State};
 use departure::DepartureTimers;
 use homes::{HandledOrders, TrackedHome};
 use hosts::TrackedHost;

@@ -3,6 +3,11 @@
 
 use alloc::vec::Vec;
 
+use federation_state::apply::invariant::Violation;
+use federation_state::apply::restore;
+use federation_state::command::Assignment;
+use federation_state::rules::metering::credits::recorded_budget;
+use federation_state::state::{Job, JobPhase, State};
 use specs::fault::Fault;
 use specs::gpu::measure::{DigestMismatch, SlowMetric};
 use specs::gpu::{BurnInResult, SignedProof};
@@ -28,12 +33,7 @@ use super::placement::sites::cost::aged;
 use super::placement::sites::{PeerStatus, Sites};
 use super::queue::backfill::Backfill;
 use super::{ComparedCounts, Leader};
-use crate::apply::invariant::Violation;
-use crate::apply::restore;
-use crate::command::Assignment;
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::metering::credits::recorded_budget;
-use crate::state::{Job, JobPhase, State};
 
 /// Nodes and their GPUs.
 impl Leader {

@@ -5,15 +5,14 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::command::DeleteReservation;
+use federation_state::rules;
+use federation_state::rules::reservation::{ReservationConflict, Window, hindrance};
+use federation_state::state::State;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, NodeId};
 use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
-
-use crate::command::DeleteReservation;
-use crate::rules;
-use crate::rules::reservation::{ReservationConflict, Window, hindrance};
-use crate::state::State;
 
 /// An operator's request.
 #[derive(Debug, Clone, Copy)]

@@ -28,6 +28,10 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::fmt;
 
+use federation_state::apply::restore::{self, era};
+use federation_state::apply::rollback::{is_plausible, is_recoverable};
+use federation_state::command::{Audited, Command, RecoverFromRollback};
+use federation_state::state::State;
 use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::id::{LeaseId, NodeId, Revision, SiteId};
 use specs::unit::{Instant, Timestamp};
@@ -39,10 +43,6 @@ use specs::wire::peer::PeerReport;
 
 use super::indexes::Indexes;
 use super::{Alarm, Leader};
-use crate::apply::restore::{self, era};
-use crate::apply::rollback::{is_plausible, is_recoverable};
-use crate::command::{Audited, Command, RecoverFromRollback};
-use crate::state::State;
 
 /// An agent or a peer that may know numbers which this site has issued.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

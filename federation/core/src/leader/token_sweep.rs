@@ -1,12 +1,12 @@
 //! Proposes the removal of tokens that expired long ago.
 
+use federation_state::apply::access::expired_tokens;
+use federation_state::command::{Command, ForgetExpiredTokens};
+use federation_state::state::State;
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 
 use super::clock::LeaderClock;
-use crate::apply::access::expired_tokens;
-use crate::command::{Command, ForgetExpiredTokens};
-use crate::state::State;
 
 /// A sweep visits every key and token.
 const SWEEP_INTERVAL: Millis = Millis(60_000);

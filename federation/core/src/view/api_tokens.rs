@@ -3,13 +3,12 @@
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::rules::api_tokens::{default_ttl, is_api_token, limited_role, token_ttl_max};
+use federation_state::state::State;
+use federation_state::state::access::KeyHolder;
 use specs::id::UserId;
 use specs::unit::Timestamp;
 use specs::wire::client::{ApiTokenView, ApiTokenViews};
-
-use crate::rules::api_tokens::{default_ttl, is_api_token, limited_role, token_ttl_max};
-use crate::state::State;
-use crate::state::access::KeyHolder;
 
 #[must_use]
 pub fn api_token_views(state: &State, name: &UserId, at: Timestamp) -> ApiTokenViews {

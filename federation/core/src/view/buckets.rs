@@ -4,14 +4,14 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::buckets::tries::{Prerequisite, prerequisite, retry_at};
+use federation_state::state::{BucketTask, Job, State};
 use specs::wire::bucket::{BucketProgress, BucketTaskId, BucketTryId};
 use specs::wire::client::{BucketTaskState, BucketTaskView};
 
 use crate::leader::Leader;
 use crate::leader::files::buckets::able_stores;
-use crate::rules::access::Principal;
-use crate::rules::buckets::tries::{Prerequisite, prerequisite, retry_at};
-use crate::state::{BucketTask, Job, State};
 
 /// An import without a job; none if the user may not see it.
 #[must_use]

@@ -4,11 +4,10 @@
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use federation_state::state::table::Table;
+use federation_state::state::{Job, Lease, Node, State};
 use specs::id::{JobId, LeaseId, NodeId, Revision};
 use specs::wire::listing::EventPosition;
-
-use crate::state::table::Table;
-use crate::state::{Job, Lease, Node, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChangedObject {

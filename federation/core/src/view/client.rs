@@ -9,6 +9,17 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::apply::address::own_addresses;
+use federation_state::apply::breaker::{limits, spared};
+use federation_state::apply::burn_in::permitted;
+use federation_state::rules::health::asks_for_proofs;
+use federation_state::rules::node_quota::binding_limit;
+use federation_state::rules::{self, peer_proofs, resources};
+use federation_state::state::index::DrawKey;
+use federation_state::state::{
+    Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, GuestKey, Job, JobPhase, Lease, Node, Peer,
+    State,
+};
 use specs::codec::Message;
 use specs::gpu::{GpuState, HealthProof, SignedProof};
 use specs::id::{DataName, GrantId, Incarnation, ReservationName, SiteId};
@@ -27,21 +38,10 @@ use specs::wire::peer::{ClassCapacity, GuestPhase};
 
 use super::why::node_shortage::out_of_service;
 use super::{elastic, next_step};
-use crate::apply::address::own_addresses;
-use crate::apply::breaker::{limits, spared};
-use crate::apply::burn_in::permitted;
 use crate::leader::Leader;
 use crate::leader::class_capacity::{capacity, without_gpus};
 use crate::leader::orders::endpoint_of;
 use crate::leader::placement::sites::weights;
-use crate::rules::health::asks_for_proofs;
-use crate::rules::node_quota::binding_limit;
-use crate::rules::{self, peer_proofs, resources};
-use crate::state::index::DrawKey;
-use crate::state::{
-    Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, GuestKey, Job, JobPhase, Lease, Node, Peer,
-    State,
-};
 
 pub use job_query::{ArrayElements, JobQuery, JobScope, ids_from, resolve_jobs, resolve_jobs_for};
 pub use listing::{

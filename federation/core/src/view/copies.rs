@@ -5,15 +5,15 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cell::LazyCell;
 
+use federation_state::rules::files::copies::{COPIES, is_kept_by, wanted_copies};
+use federation_state::rules::files::logs::is_recent_log;
+use federation_state::rules::files::space::FoldersInUse;
+use federation_state::state::State;
 use specs::id::StoreId;
 use specs::unit::Timestamp;
 use specs::wire::client::{SingleCopies, StoreView};
 
 use crate::leader::files::copy_targets::has_free_space;
-use crate::rules::files::copies::{COPIES, is_kept_by, wanted_copies};
-use crate::rules::files::logs::is_recent_log;
-use crate::rules::files::space::FoldersInUse;
-use crate::state::State;
 
 /// Counts each folder with fewer than two copies in stores that are up. A busy store fills up with
 /// files that it may evict, so these count only while there is space for their second copy.

@@ -3,12 +3,11 @@
 use alloc::format;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::state::{CredentialKey, RegistryLogin, State};
 use specs::fault::{Fault, FaultCode};
 use specs::wire::client::RegistryLoginView;
 use specs::wire::secret::SecretView;
-
-use crate::rules::access::Principal;
-use crate::state::{CredentialKey, RegistryLogin, State};
 
 /// The logins of the principal's accounts, and those of their ancestors, which its jobs use too.
 #[must_use]

@@ -3,6 +3,7 @@
 
 use alloc::string::String;
 
+use federation_state::state::{Job, State};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::QueueWhy;
 
@@ -10,7 +11,6 @@ use super::why::messages::span;
 use crate::leader::Leader;
 use crate::leader::placement::sites::run_of;
 use crate::leader::queue::backfill::latest_start;
-use crate::state::{Job, State};
 
 /// The advice that follows from a waiting job's deadline; nothing without one.
 pub(crate) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Option<QueueWhy> {

@@ -3,12 +3,12 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::state::dependencies::{Awaited, AwaitedKey};
+use federation_state::state::{Job, State};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::QueueWhy;
 
 use super::why::messages::span;
-use crate::state::dependencies::{Awaited, AwaitedKey};
-use crate::state::{Job, State};
 
 /// Maximum number of awaited jobs that `job why` lists.
 const LISTED_MAX: usize = 10;

@@ -4,16 +4,16 @@ use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 
+use federation_state::rules::elastic::growth_delay;
+use federation_state::rules::repair::can_claim;
+use federation_state::rules::yielding::run_time;
+use federation_state::state::{Attempt, Job};
 use specs::id::Epoch;
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::QueueWhy;
 
 use super::why::messages::span;
-use crate::rules::elastic::growth_delay;
-use crate::rules::repair::can_claim;
-use crate::rules::yielding::run_time;
-use crate::state::{Attempt, Job};
 
 /// A job that waits, or was never placed, shows its requested size. Any other shows that of its
 /// last attempt.

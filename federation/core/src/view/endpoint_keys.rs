@@ -2,12 +2,11 @@
 
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::endpoint_keys::check_key;
+use federation_state::state::State;
 use specs::unit::Timestamp;
 use specs::wire::client::{EndpointKeyView, EndpointKeyViews};
-
-use crate::rules::access::Principal;
-use crate::rules::endpoint_keys::check_key;
-use crate::state::State;
 
 /// The principal's own keys and those of its accounts, by endpoint and age.
 #[must_use]

@@ -6,6 +6,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::account::is_purged;
+use federation_state::rules::sessions::may_serve;
+use federation_state::state::{Job, State};
 use specs::id::{EndpointLabel, UserId};
 use specs::job::expose::EndpointId;
 use specs::unit::Instant;
@@ -20,10 +24,6 @@ use super::redaction::Redaction;
 use super::why::queue::queue_why;
 use super::why::why;
 use crate::leader::Leader;
-use crate::rules::access::Principal;
-use crate::rules::account::is_purged;
-use crate::rules::sessions::may_serve;
-use crate::state::{Job, State};
 
 /// Most constraints in the reason of a queued job.
 const CONSTRAINTS_MAX: usize = 4;

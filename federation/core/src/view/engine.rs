@@ -2,6 +2,8 @@
 
 use alloc::vec::Vec;
 
+use federation_state::rules::{engine_limits, engines};
+use federation_state::state::{Node, State};
 use specs::id::{GpuClass, JobId};
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::EngineCapacity;
@@ -9,8 +11,6 @@ use specs::wire::engine::EngineView;
 use specs::wire::peer::ClassCapacity;
 
 use crate::leader::{Leader, class_capacity};
-use crate::rules::{engine_limits, engines};
-use crate::state::{Node, State};
 
 /// None unless the node is an engine.
 pub(super) fn engine_view(

@@ -4,6 +4,12 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use federation_state::rules::files::earlier_outputs;
+use federation_state::rules::files::imports::imported_folders;
+use federation_state::rules::files::incomplete::lacks_earlier_outputs;
+use federation_state::rules::files::inputs::node_folders;
+use federation_state::rules::files::parts::{former_host, result_state};
+use federation_state::state::{Job, JobFiles, State, StoredPart};
 use specs::id::{Epoch, Revision};
 use specs::job::files::size_text;
 use specs::unit::Instant;
@@ -12,12 +18,6 @@ use specs::wire::parts::PendingFiles;
 
 use super::stores::{down_stores, orphaned_holder};
 use crate::leader::Leader;
-use crate::rules::files::earlier_outputs;
-use crate::rules::files::imports::imported_folders;
-use crate::rules::files::incomplete::lacks_earlier_outputs;
-use crate::rules::files::inputs::node_folders;
-use crate::rules::files::parts::{former_host, result_state};
-use crate::state::{Job, JobFiles, State, StoredPart};
 
 /// Most notes of nodes that one view repeats.
 const NOTES_MAX: usize = 3;

@@ -3,15 +3,14 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use federation_state::rules;
+use federation_state::state::{Node, State};
 use specs::id::Incarnation;
 use specs::isolation::destination::{AddressRange, Destination, Hosts};
 use specs::isolation::{NodeIsolation, ResourceLimit, RunAs};
 use specs::site::IsolationSettings;
 use specs::version::ClusterVersion;
 use specs::wire::client::{GuestUidView, NodeIsolationView};
-
-use crate::rules;
-use crate::state::{Node, State};
 
 /// The site's policy, and its effects. Linear in the nodes.
 #[must_use]

@@ -4,6 +4,13 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::metering::prices::tenant_price;
+use federation_state::rules::metering::{attempts, tariffs};
+use federation_state::rules::{engines, fits, held_gpus};
+use federation_state::state::State;
+use federation_state::state::charge::account_of;
+use federation_state::state::metering::MeteredDay;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, GpuClass, Revision, SiteId};
 use specs::job::{JobSpec, OnPartition};
@@ -17,13 +24,6 @@ use specs::wire::agent::Cause;
 use super::prices::is_priced_tenant;
 use super::why::policy::allows_peer;
 use crate::leader::Leader;
-use crate::rules::access::Principal;
-use crate::rules::metering::prices::tenant_price;
-use crate::rules::metering::{attempts, tariffs};
-use crate::rules::{engines, fits, held_gpus};
-use crate::state::State;
-use crate::state::charge::account_of;
-use crate::state::metering::MeteredDay;
 
 /// A submission gets a warning from this share of a budget.
 pub(super) const WARNING_PERCENT: u64 = 90;

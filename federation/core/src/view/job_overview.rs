@@ -3,15 +3,15 @@
 
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::script_numbers::numbered_jobs;
+use federation_state::state::{Job, JobPhase, State};
 use specs::job::script_number::ScriptNumber;
 use specs::unit::Timestamp;
 use specs::wire::client::{JobCounts, JobGroup, JobOverviewQuery};
 
 use super::client::ids_from;
 use super::client::listing::has_failed;
-use crate::rules::access::Principal;
-use crate::rules::script_numbers::numbered_jobs;
-use crate::state::{Job, JobPhase, State};
 
 /// Most rows of a page.
 const ROWS_MAX: u32 = 1_000;

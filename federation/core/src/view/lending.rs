@@ -5,6 +5,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use federation_state::apply::apply;
+use federation_state::apply::peering::stages::check_peer;
+use federation_state::command::{Command, Reply, SetLendRule};
+use federation_state::rules::recall::{SINCE, protected_until};
+use federation_state::state::{Guest, Lease, RecallReason, State};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{GpuClass, JobId, LeaseId, SiteId};
 use specs::site::{LendRule, LendTerms, NOTICE_MAX, PeeringStage};
@@ -13,11 +18,7 @@ use specs::wire::client::{LendRuleRequest, LoanView, PeeringView, RecallRequest,
 
 use super::client::job_query::{ids_from, name_and_prefix};
 use super::why::messages::span;
-use crate::apply::peering::stages::check_peer;
-use crate::command::{Command, Reply, SetLendRule};
 use crate::leader::Leader;
-use crate::rules::recall::{SINCE, protected_until};
-use crate::state::{Guest, Lease, RecallReason, State};
 
 const JOBS_WITH_FILES_MAX: usize = 1_000;
 
@@ -126,7 +127,7 @@ fn matches(guests: &[(String, &Lease)], text: &str) -> Result<Vec<LeaseId>, Faul
 /// The command would be refused.
 pub fn rehearse_recalls(state: &State, command: &Command) -> Result<Vec<LoanView>, Fault> {
     let mut after = state.clone();
-    if let (Reply::Refused(fault), _) = crate::apply(&mut after, command) {
+    if let (Reply::Refused(fault), _) = apply(&mut after, command) {
         return Err(fault);
     }
     let is_rule = matches!(command, Command::SetLendRule(_));
@@ -163,7 +164,8 @@ pub(crate) fn recall_view(state: &State, lease: &Lease) -> Option<RecallView> {
     let later = protected_until(lease).filter(|_| recall.reason == RecallReason::Rules);
     let stops_at = recall.stopped_at.or(later);
     let after_grace = stops_at.map(|at| Timestamp(at.0.saturating_add(lease.spec.grace.0)));
-    let ends_by = after_grace.into_iter().chain(crate::rules::recall::ends_by(lease)).min();
+    let ends_by =
+        after_grace.into_iter().chain(federation_state::rules::recall::ends_by(lease)).min();
     let kept = u32::try_from(recall.kept.len()).ok().filter(|nodes| *nodes > 0);
     let kept_gpus = kept.map(|nodes| lease.spec.gpus_per_node.times(nodes));
     Some(RecallView { reason: recall.reason.to_string(), stops_at, ends_by, kept_gpus })

@@ -1,14 +1,13 @@
 //! Finds the output of a task in the stores.
 
+use federation_state::rules::files::logs::{folder_of, id_of};
+use federation_state::state::logs::StoredSegment;
+use federation_state::state::{LogKey, NodeLog, State};
 use specs::codec::Blob;
 use specs::job::files::Folder;
 use specs::wire::agent::LogChunk;
 use specs::wire::output::{LogAnswer, LogRange, StoredOutput};
 use specs::wire::parts::StoreAddress;
-
-use crate::rules::files::logs::{folder_of, id_of};
-use crate::state::logs::StoredSegment;
-use crate::state::{LogKey, NodeLog, State};
 
 /// What the stores have of one stream.
 #[derive(Clone, Copy)]

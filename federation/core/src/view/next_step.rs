@@ -3,13 +3,13 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::eviction::is_in_the_way;
+use federation_state::rules;
+use federation_state::state::{Job, Lease, State};
 use specs::id::NodeId;
 use specs::unit::{Millis, Timestamp};
 
 use super::why::messages::span;
-use crate::apply::eviction::is_in_the_way;
-use crate::rules;
-use crate::state::{Job, Lease, State};
 
 /// An evicting reservation is announced this long before it begins.
 const NOTICE_PERIOD: Millis = Millis(86_400_000);

@@ -4,16 +4,16 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::files::notebooks::{self, NotebookJob};
+use federation_state::state::charge::account_of;
+use federation_state::state::{FileWaitKind, State};
 use specs::job::notebook::NOTEBOOK_FOLDER;
 use specs::unit::Instant;
 use specs::wire::notebook::{NotebookSave, NotebookView, NotebookViews};
 
 use super::client::job_state;
 use crate::leader::Leader;
-use crate::rules::access::Principal;
-use crate::rules::files::notebooks::{self, NotebookJob};
-use crate::state::charge::account_of;
-use crate::state::{FileWaitKind, State};
 
 #[must_use]
 pub fn notebook_views(

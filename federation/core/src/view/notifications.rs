@@ -3,6 +3,12 @@
 use alloc::format;
 use alloc::string::String;
 
+use federation_state::rules::access::{Principal, principal_by_name};
+use federation_state::rules::group_rights::check_member;
+use federation_state::rules::metering::budgets::period_of;
+use federation_state::rules::metering::credits::credits_within;
+use federation_state::state::access::User;
+use federation_state::state::{Job, State};
 use specs::id::{AccountId, Epoch, UserId};
 use specs::job::JobSpec;
 use specs::job::notify::NotifyEvent;
@@ -17,12 +23,6 @@ use specs::wire::notification::{LowBudget, Recipient, WatchedJob, WatchedState, 
 use super::client::job_view;
 use super::job_cost::WARNING_PERCENT;
 use super::redaction::Redaction;
-use crate::rules::access::{Principal, principal_by_name};
-use crate::rules::group_rights::check_member;
-use crate::rules::metering::budgets::period_of;
-use crate::rules::metering::credits::credits_within;
-use crate::state::access::User;
-use crate::state::{Job, State};
 
 const NAME_CHARS_MAX: usize = 100;
 const REASON_CHARS_MAX: usize = 500;

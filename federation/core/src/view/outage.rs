@@ -4,12 +4,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::state::maintenance::Reboot;
+use federation_state::state::{Node, State};
 use specs::id::{Incarnation, NodeId};
 use specs::wire::node::{NodeCheck, NodeFinding, NodeOutage, RebootPhase, RebootView};
 
 use crate::leader::Leader;
-use crate::state::maintenance::Reboot;
-use crate::state::{Node, State};
 
 pub(crate) fn reboot_view(state: &State, node: &NodeId) -> Option<RebootView> {
     let reboot = state.reboots.get(node)?;

@@ -2,13 +2,12 @@
 
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::metering::prices::prices_of;
+use federation_state::state::State;
 use specs::id::AccountId;
 use specs::usage::{AccountCredit, PriceScope};
 use specs::wire::client::{SiteView, SiteWhy, TenantPrice};
-
-use crate::rules::access::Principal;
-use crate::rules::metering::prices::prices_of;
-use crate::state::State;
 
 /// A tenant sees the prices of its accounts, and the prices that they inherit.
 #[must_use]

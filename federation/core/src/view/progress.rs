@@ -4,14 +4,13 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::state::table::Table;
+use federation_state::state::{Job, JobPhase, Lease, State};
 use specs::id::{Epoch, GpuClass, JobId, LeaseId, SiteId};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, Cause};
 use specs::wire::client::JobState;
 use specs::wire::peer::GuestPhase;
-
-use crate::state::table::Table;
-use crate::state::{Job, JobPhase, Lease, State};
 
 /// A step in a job's lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,17 +3,17 @@
 use alloc::format;
 use alloc::vec::Vec;
 
+use federation_state::apply::access::users;
+use federation_state::apply::{apply, credentials};
+use federation_state::command::{Command, RemoveAccount, Reply};
+use federation_state::rules::data_sets::{data_sets_of, name_prefix};
+use federation_state::state::State;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, Revision, UserId};
 use specs::version::ClusterVersion;
 use specs::wire::client::AccountContents;
 
 use super::stores::files_of_account;
-use crate::apply::access::users;
-use crate::apply::credentials;
-use crate::command::{Command, RemoveAccount, Reply};
-use crate::rules::data_sets::{data_sets_of, name_prefix};
-use crate::state::State;
 
 /// Applies the purge to a copy of the state.
 ///
@@ -22,7 +22,7 @@ use crate::state::State;
 pub fn rehearse_purge(state: &State, account: &AccountId) -> Result<AccountContents, Fault> {
     let mut after = state.clone();
     let purge = RemoveAccount { account: account.clone(), listed_in: Revision(0) };
-    let (reply, _) = crate::apply(&mut after, &Command::RemoveAccount(purge));
+    let (reply, _) = apply(&mut after, &Command::RemoveAccount(purge));
     if let Reply::Refused(fault) = reply {
         return Err(fault);
     }

@@ -2,14 +2,13 @@
 
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::files::mounts::visible;
+use federation_state::state::{PushedSet, State};
 use specs::fault::Fault;
 use specs::id::DataName;
 use specs::signals::DataSet;
 use specs::wire::client::{DataQuery, DataResidency, DataState, PushedSetView, PushedSetViews};
-
-use crate::rules::access::Principal;
-use crate::rules::files::mounts::visible;
-use crate::state::{PushedSet, State};
 
 const PAGE_SETS: usize = 256;
 

@@ -4,16 +4,15 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::metering::credits::recorded_budget;
+use federation_state::rules::metering::reservations::unused_milli;
+use federation_state::rules::suggestions::meant_account;
+use federation_state::state::State;
+use federation_state::state::charge::{GpuUse, UseKey};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, GpuClass};
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::{ClassCount, QuotaView};
-
-use crate::rules::metering::credits::recorded_budget;
-use crate::rules::metering::reservations::unused_milli;
-use crate::rules::suggestions::meant_account;
-use crate::state::State;
-use crate::state::charge::{GpuUse, UseKey};
 
 /// The refusal to remove a limit that does not exist.
 #[must_use]

@@ -4,12 +4,11 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use federation_state::state::State;
+use federation_state::state::restore::ResultSender;
 use specs::job::files::{Folder, FolderId};
 use specs::wire::client::{RecoveredQuery, RecoveredResult, RecoveredResults};
 use specs::wire::parts::NodeFolder;
-
-use crate::state::State;
-use crate::state::restore::ResultSender;
 
 /// A page ends with the job that reaches this number of parts.
 const PAGE_PARTS: usize = 10_000;

@@ -8,6 +8,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::state::{Job, State};
 use specs::id::{JobId, ReservationName};
 use specs::job::JobSpec;
 use specs::wire::client::{
@@ -15,8 +17,6 @@ use specs::wire::client::{
 };
 
 use super::prices;
-use crate::rules::access::Principal;
-use crate::state::{Job, State};
 
 /// Stands for a job that the user may not see.
 const OTHER_JOB: &str = "another job";

@@ -3,6 +3,10 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use federation_state::rules::metering::reservations::{charged, is_stopped};
+use federation_state::rules::reservation::gpus_of;
+use federation_state::rules::{fits, held_gpus};
+use federation_state::state::{Job, Reservation, State};
 use specs::id::ReservationName;
 use specs::job::JobSpec;
 use specs::released::reason::TIME;
@@ -11,10 +15,6 @@ use specs::wire::client::ReservationView;
 
 use super::deadline::between;
 use super::why::messages::{span, time_limit};
-use crate::rules::metering::reservations::{charged, is_stopped};
-use crate::rules::reservation::gpus_of;
-use crate::rules::{fits, held_gpus};
-use crate::state::{Job, Reservation, State};
 
 /// Every reservation, with the usage of its nodes.
 #[must_use]

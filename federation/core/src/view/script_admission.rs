@@ -6,6 +6,9 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::engines;
+use federation_state::state::State;
 use specs::fault::{Fault, FaultCode};
 use specs::id::ReservationName;
 use specs::job::{JobSpec, host_list};
@@ -15,9 +18,6 @@ use specs::wire::engine::{ENGINE_ATTRIBUTE, SLURM_KIND};
 
 use crate::leader::Leader;
 use crate::leader::placement::shapes::ShapeProvider;
-use crate::rules::access::Principal;
-use crate::rules::engines;
-use crate::state::State;
 
 /// The spec with its first shape, and with the place that its reservation or node list selects. An
 /// invalid spec does not change.

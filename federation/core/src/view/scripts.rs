@@ -3,6 +3,10 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::node_quota::binding_limit;
+use federation_state::rules::quota::QuotaExceeded;
+use federation_state::state::{Ended, Job, JobPhase, State};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
 use specs::wire::agent::{Cause, Ending};
@@ -11,10 +15,6 @@ use specs::wire::script_jobs::{ScriptGroup, ScriptJob, ScriptQuery, ScriptState}
 
 use super::client::{job_state, job_status};
 use super::redaction::Redaction;
-use crate::rules::access::Principal;
-use crate::rules::node_quota::binding_limit;
-use crate::rules::quota::QuotaExceeded;
-use crate::state::{Ended, Job, JobPhase, State};
 
 /// True if the principal sees the script, and it matches all of the query but its numbers.
 #[must_use]

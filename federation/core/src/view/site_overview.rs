@@ -6,6 +6,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::health::Availability;
+use federation_state::state::{Gpu, Lease, Node, State};
 use specs::codec::Blob;
 use specs::gpu::GpuState;
 use specs::id::{GpuClass, LeaseId, SiteId};
@@ -16,9 +19,6 @@ use specs::wire::client::{
 
 use super::client::{node_state, saturating_u32};
 use super::outage::outage;
-use crate::rules::access::Principal;
-use crate::rules::health::Availability;
-use crate::state::{Gpu, Lease, Node, State};
 
 /// Most entries of each list in an overview.
 const LISTED_MAX: usize = 100;

@@ -4,10 +4,9 @@
 use alloc::format;
 use alloc::string::String;
 
+use federation_state::rules::engines;
+use federation_state::state::State;
 use specs::job::{JobFeature, JobSpec};
-
-use crate::rules::engines;
-use crate::state::State;
 
 /// None unless some of the site's nodes cannot run the script's containers.
 pub(super) fn remark(state: &State, spec: &JobSpec) -> Option<String> {

@@ -5,6 +5,11 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::files::inputs::start_files;
+use federation_state::rules::files::parts::id_of;
+use federation_state::rules::files::space::evictable_bytes;
+use federation_state::rules::files::stores::{is_orphaned, sole_folders};
+use federation_state::state::{Job, State, StoredFolder};
 use specs::id::{AccountId, JobId, StoreId};
 use specs::job::files::{FolderId, size_text};
 use specs::unit::{Instant, Timestamp};
@@ -12,11 +17,6 @@ use specs::wire::client::{SingleCopies, SoleFiles, StoreView};
 use specs::wire::parts::{NodeFolder, StoreAddress};
 
 use crate::leader::Leader;
-use crate::rules::files::inputs::start_files;
-use crate::rules::files::parts::id_of;
-use crate::rules::files::space::evictable_bytes;
-use crate::rules::files::stores::{is_orphaned, sole_folders};
-use crate::state::{Job, State, StoredFolder};
 
 /// Most entries in a list of files.
 const ENTRIES_MAX: usize = 1_000;

@@ -6,13 +6,12 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::metering::budgets::is_purged_since;
+use federation_state::state::State;
 use specs::id::{AccountId, JobId, UserId};
 use specs::usage::{BilledAttempt, Goodput, RecordStatus, TaggedRecord, UsageTags};
 use specs::wire::client::{UsageQuery, UsageRow, UsageView};
-
-use crate::rules::access::Principal;
-use crate::rules::metering::budgets::is_purged_since;
-use crate::state::State;
 
 /// A query of one user.
 pub struct UsageSelection {

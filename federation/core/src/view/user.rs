@@ -3,13 +3,12 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::{Principal, key_view};
+use federation_state::state::State;
+use federation_state::state::access::{KeyHolder, User};
 use specs::id::UserId;
 use specs::wire::client::{KeyView, PrincipalView, UserView};
 use specs::wire::method::Method;
-
-use crate::rules::access::{Principal, key_view};
-use crate::state::State;
-use crate::state::access::{KeyHolder, User};
 
 /// The view of a user with its keys and its unused tokens, the oldest first.
 #[must_use]

@@ -8,6 +8,12 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::node_quota::binding_limit;
+use federation_state::rules::quota::QuotaExceeded;
+use federation_state::rules::suggestions::{COMPARED_MAX, meant};
+use federation_state::state::table::Index;
+use federation_state::state::{Job, JobPhase, State};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, DataName, GpuClass, JobId};
 use specs::job::JobSpec;
@@ -16,12 +22,6 @@ use specs::quota::Limit;
 use specs::unit::{GpuCount, Instant};
 
 use crate::leader::Leader;
-use crate::rules::access::Principal;
-use crate::rules::node_quota::binding_limit;
-use crate::rules::quota::QuotaExceeded;
-use crate::rules::suggestions::{COMPARED_MAX, meant};
-use crate::state::table::Index;
-use crate::state::{Job, JobPhase, State};
 
 /// Refuses a job that reads a data set of which neither this site nor a peer knows. A data set that
 /// the principal may not see is reported like an unknown one.
@@ -145,7 +145,7 @@ pub fn quota_remarks(
     }
     let there = state.peers.keys().flat_map(|peer| leader.peer_capacity(peer));
     let there = there.map(|capacity| &capacity.class);
-    for engine in crate::rules::engines::known(state).map(|engine| engine.description) {
+    for engine in federation_state::rules::engines::known(state).map(|engine| engine.description) {
         if let Some(class) = &engine.class {
             *here.entry(class).or_default() += engine.gpus().0;
         }

@@ -26,13 +26,13 @@ mod silent_hosts;
 
 use alloc::vec::Vec;
 
+use federation_state::rules::capacity::could_hold;
+use federation_state::state::{Job, JobPhase, Peer, State};
 use specs::job::JobSpec;
 use specs::unit::Instant;
 use specs::wire::client::SiteWhy;
 
 use crate::leader::Leader;
-use crate::rules::capacity::could_hold;
-use crate::state::{Job, JobPhase, Peer, State};
 use messages::Reason;
 
 /// True if any site could ever run the job, according to its reported capacity. A peer that has not
@@ -62,7 +62,7 @@ pub fn never(state: &State, leader: &mut Leader, spec: &JobSpec) -> Vec<SiteWhy>
 }
 
 fn never_at_home(state: &State, leader: &mut Leader, spec: &JobSpec) -> Option<Reason> {
-    if !crate::rules::engines::suitable(state, spec).is_empty() {
+    if !federation_state::rules::engines::suitable(state, spec).is_empty() {
         return None;
     }
     if let Some(reason) = engines::lacks_namespace(state, spec) {

@@ -3,8 +3,8 @@
 use alloc::format;
 use alloc::string::String;
 
-use crate::state::yielding::YieldReason;
-use crate::state::{Attempt, Job};
+use federation_state::state::yielding::YieldReason;
+use federation_state::state::{Attempt, Job};
 
 /// Completes "the attempt was …". None if the attempt did not yield.
 pub(super) fn in_words(attempt: &Attempt) -> Option<String> {

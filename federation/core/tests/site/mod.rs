@@ -22,6 +22,7 @@ mod quiet_nodes;
 mod recalls;
 mod repairs;
 mod reports;
+mod restore;
 mod rollback;
 
 use federation_core::{

@@ -6,7 +6,7 @@ use std::sync::Weak;
 
 use fabric_quic::env::Env;
 use fabric_quic::pool::BULK;
-use federation_core::Job;
+use federation_state::state::Job;
 use specs::codec::{Blob, Message};
 use specs::id::JobId;
 use specs::unit::Millis;

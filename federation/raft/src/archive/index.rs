@@ -325,7 +325,7 @@ impl ChunkFile {
 
 #[cfg(test)]
 mod tests {
-    use federation_core::NumberSet;
+    use federation_state::state::scripts::NumberSet;
     use federation_wal::sim_disk::SimDisk;
     use specs::unit::Timestamp;
 

@@ -24,7 +24,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use federation_core::{ArchivedJob, Job};
+use federation_state::apply::archive::ArchivedJob;
+use federation_state::state::Job;
 use federation_wal::Disk;
 use parking_lot::Mutex;
 use specs::codec::Message;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut};
-use federation_core::{Job, NumberSet};
+use federation_state::state::Job;
+use federation_state::state::scripts::NumberSet;
 use specs::unit::Timestamp;
 
 /// The size of an encoded [`ScriptEntry`].

@@ -17,7 +17,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use federation_core::Job;
+use federation_state::state::Job;
 use federation_wal::{Disk, DiskFile};
 use specs::codec::Message;
 use specs::id::JobId;

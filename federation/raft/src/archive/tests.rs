@@ -3,12 +3,14 @@
 
 use std::sync::Arc;
 
-use federation_core::{
-    AdmitJobs, ArchiveJobs, CancelJob, Command, FoundSite, PackedSpec, State, apply, leaving,
-};
+use federation_state::apply::apply;
+use federation_state::apply::archive::leaving;
+use federation_state::command::{AdmitJobs, ArchiveJobs, CancelJob, Command, FoundSite};
+use federation_state::state::State;
 use federation_wal::Disk;
 use federation_wal::sim_disk::{Operation, SimDisk};
 use specs::id::JobId;
+use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, PlacementSpec};
 use specs::site::{SiteSpec, Terms};
 use specs::unit::Timestamp;

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fabric_quic::atomic_file::{self, DEFAULT_MODE, Flush};
-use federation_core::{JournalRecord, State};
+use federation_state::apply::effect::JournalRecord;
+use federation_state::state::State;
 use parking_lot::Mutex;
 use specs::codec::Message;
 use specs::unit::Timestamp;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use fabric_quic::atomic_file::sync_parent;
-use federation_core::{Job, State};
+use federation_state::state::{Job, State};
 use specs::codec::Message;
 use specs::wire::client::{NumberedRecord, RecordLog};
 

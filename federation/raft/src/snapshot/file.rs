@@ -16,7 +16,7 @@
 
 use std::io;
 
-use federation_core::{Chunk, ChunkError};
+use federation_state::state::snapshot_chunk::{Chunk, ChunkError};
 use federation_wal::{Disk, DiskFile};
 use specs::codec::{DecodeError, Message};
 

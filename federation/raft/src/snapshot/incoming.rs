@@ -1,7 +1,7 @@
 //! Receives a snapshot from another member. The name of the partial file identifies the snapshot,
 //! so that a transfer resumes after any interruption.
 
-use federation_core::State;
+use federation_state::state::State;
 use federation_wal::DiskFile;
 use specs::version::ClusterVersion;
 

@@ -26,7 +26,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use federation_core::{State, StateBuilder};
+use federation_state::state::State;
+use federation_state::state::snapshot_chunk::StateBuilder;
 use federation_wal::{Disk, DiskFile};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

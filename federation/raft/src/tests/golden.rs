@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use federation_core::{AttemptKey, Command, IssueToken, PreemptJobs, SetVersion, TokenKind};
+use federation_state::command::{AttemptKey, Command, IssueToken, PreemptJobs, SetVersion};
+use federation_state::state::TokenKind;
 use federation_wal::Disk;
 use federation_wal::sim_disk::SimDisk;
 use openraft::EntryPayload;

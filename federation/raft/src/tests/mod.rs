@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use federation_core::State;
+use federation_state::state::State;
 use federation_wal::sim_disk::SimDisk;
 use federation_wal::{Config, Disk, Environment};
 use openraft::EntryPayload;

@@ -3,7 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
-use federation_core::{Command, IssueToken, State, TokenKind, apply};
+use federation_state::apply::apply;
+use federation_state::command::{Command, IssueToken};
+use federation_state::state::{State, TokenKind};
 use federation_wal::Disk;
 use federation_wal::hooked_disk::{Call, DiskHook, HookedDisk};
 use federation_wal::sim_disk::SimDisk;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use federation_core::{Command, Effect, FoundSite};
+use federation_state::apply::effect::Effect;
+use federation_state::command::{Command, FoundSite};
 use federation_wal::Disk;
 use federation_wal::sim_disk::SimDisk;
 use futures::stream;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use federation_core::{Command, Effect, FoundSite, Reply};
 use federation_raft::ProposeError;
+use federation_state::apply::effect::Effect;
+use federation_state::command::{Command, FoundSite, Reply};
 use specs::id::{ControllerId, Revision, SiteId};
 use specs::site::{SiteSpec, Terms};
 use tokio::sync::Semaphore;

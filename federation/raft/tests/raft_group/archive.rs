@@ -1,8 +1,10 @@
 //! Ended jobs leave the state and stay on the disk of every member.
 
-use federation_core::{AdmitJobs, ArchiveJobs, CancelJob, Command, Job, PackedSpec};
 use federation_raft::{ArchiveView, RaftConfig};
+use federation_state::command::{AdmitJobs, ArchiveJobs, CancelJob, Command};
+use federation_state::state::Job;
 use specs::id::JobId;
+use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, PlacementSpec};
 use specs::unit::Timestamp;
 

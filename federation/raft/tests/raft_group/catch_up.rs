@@ -1,6 +1,6 @@
 //! Members that are far behind get a snapshot.
 
-use federation_core::Command;
+use federation_state::command::Command;
 
 use crate::cluster::{Cluster, has_token, token};
 

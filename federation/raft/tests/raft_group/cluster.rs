@@ -14,10 +14,11 @@ use fabric_quic::pki::Authority;
 use fabric_quic::pool::Pool;
 use fabric_quic::service::{Request, Service};
 use fabric_quic::trust::TrustStore;
-use federation_core::{Command, IssueToken, State, TokenKind};
 use federation_raft::{
     Applied, Committed, ElectionTimeout, RaftConfig, RaftNode, StartError, Storage,
 };
+use federation_state::command::{Command, IssueToken};
+use federation_state::state::{State, TokenKind};
 use federation_wal::{Disk, RealDisk};
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use federation_core::{Command, IssueToken, TokenKind};
 use federation_raft::{CutLog, RaftConfig};
+use federation_state::command::{Command, IssueToken};
+use federation_state::state::TokenKind;
 use federation_wal::has_torn_tail;
 use specs::codec::Blob;
 use specs::id::TokenId;

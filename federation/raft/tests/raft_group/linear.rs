@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use federation_core::State;
 use federation_raft::{ProposeError, RaftNode};
+use federation_state::state::State;
 use specs::random::Rng;
 use tokio::time::{sleep, timeout};
 

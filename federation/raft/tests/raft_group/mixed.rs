@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use federation_core::{Command, SetVersion, State};
 use federation_raft::{ProposeError, RaftConfig, RaiseError, StartError, Storage};
+use federation_state::command::{Command, SetVersion};
+use federation_state::state::State;
 use specs::id::ControllerId;
 use specs::version::{ClusterVersion, Versions};
 
@@ -242,7 +243,7 @@ fn a_release_without_the_site_s_version_does_not_start_in_its_directory() {
 #[cfg(feature = "next")]
 #[test]
 fn a_command_of_the_next_version_stays_out_of_the_log_until_the_version_is_raised() {
-    use federation_core::Note;
+    use federation_state::command::Note;
     let cluster = Cluster::founded(3, new);
     let note = Command::Note(Note { text: "x".to_owned() });
     let propose = |cluster: &Cluster| {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use federation_core::{AdmitJobs, CancelJob, Command, PackedSpec, Reply};
 use federation_raft::look;
+use federation_state::command::{AdmitJobs, CancelJob, Command, Reply};
 use specs::id::{ControllerId, JobId};
 use specs::job::JobSpec;
+use specs::job::packed::PackedSpec;
 use specs::unit::{Millis, Timestamp};
 
 use crate::cluster::{Cluster, token};

@@ -4,8 +4,9 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
-use federation_core::{Command, IssueToken, TokenKind};
 use federation_raft::{RaftConfig, Storage};
+use federation_state::command::{Command, IssueToken};
+use federation_state::state::TokenKind;
 use federation_wal::hooked_disk::{Call, DiskHook, HookedDisk};
 use federation_wal::sim_disk::SimDisk;
 use specs::codec::Blob;

@@ -5,6 +5,8 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::engines::{self, KnownEngine};
+use federation_state::state::{Job, RequestSpec, RequestedAttempt, State};
 use specs::codec::OrDefault;
 use specs::id::SiteId;
 use specs::job::container::ContainerSpec;
@@ -14,9 +16,6 @@ use specs::wire::engine::{
     AllocationShape, DeferredAmounts, DemandedAttempt, PodRequest, RequestOwner,
 };
 use specs::wire::peer::Demand;
-
-use crate::rules::engines::{self, KnownEngine};
-use crate::state::{Job, RequestSpec, RequestedAttempt, State};
 
 /// Longest name of a guest, its user or its account that a request keeps.
 const NAME_BYTES_MAX: usize = 255;

@@ -4,16 +4,16 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::apply::eviction;
+use federation_state::state::{Node, NodeRequest, State};
 use specs::id::{HeartbeatSeq, NodeId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Ending, NodeReport};
 use specs::wire::engine::{ALLOCATION_ATTRIBUTE, AllocationPhase, AllocationReport, DeliveryOrder};
 
 use super::exits::{ExitSearch, is_vacated};
-use crate::apply::eviction;
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::Nodes;
-use crate::state::{Node, NodeRequest, State};
 
 /// How long the files of released nodes may take to be delivered, also across a cut.
 const DELIVERY_SPAN: Millis = Millis(24 * 3_600_000);

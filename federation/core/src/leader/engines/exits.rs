@@ -9,6 +9,8 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::command::{Command, RecordParts};
+use federation_state::state::{Node, State};
 use specs::id::{NodeId, NodeRequestId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, NodeReport, Outcome};
@@ -16,10 +18,8 @@ use specs::wire::engine::{
     ALLOCATION_ATTRIBUTE, AllocationEnd, AllocationPhase, DETAIL_BYTES_MAX, MACHINE_ATTRIBUTE,
 };
 
-use crate::command::{Command, RecordParts};
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::Nodes;
-use crate::state::{Node, State};
 
 /// An agent must be silent for this long, because its last report may be on the way.
 const SILENCE_MIN: Millis = Millis(3_000);

@@ -6,14 +6,13 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::engines;
+use federation_state::state::{NodeRequest, RequestSpec, RequestedAttempt, State};
 use specs::codec::Message;
 use specs::id::{NodeId, NodeRequestId, SiteId};
 use specs::unit::{GpuCount, Instant, Millis};
 use specs::version::ClusterVersion;
 use specs::wire::engine::AllocationShape;
-
-use crate::rules::engines;
-use crate::state::{NodeRequest, RequestSpec, RequestedAttempt, State};
 
 /// The pause after a request has failed. It doubles with each further failure.
 const BACKOFF_MIN: Millis = Millis(5_000);

@@ -5,6 +5,12 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::command::{Command, CreateRequests};
+use federation_state::rules::engine_limits::{self, LimitUnit};
+use federation_state::rules::held_gpus::of_request;
+use federation_state::rules::lend::{self, LendBudget};
+use federation_state::rules::{engines, isolation};
+use federation_state::state::{NodeRequest, RequestSpec, RequestedAttempt, State};
 use specs::id::{GpuClass, JobId, NodeId, SiteId};
 use specs::unit::{GpuCount, Millis};
 use specs::version::ClusterVersion;
@@ -15,16 +21,10 @@ use super::obstacles::Precedence;
 use super::review::ReviewedRequests;
 use super::room::EngineRoom;
 use super::{Engines, candidates};
-use crate::command::{Command, CreateRequests};
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::pending_jobs::{PendingJob, Request};
-use crate::rules::engine_limits::{self, LimitUnit};
-use crate::rules::held_gpus::of_request;
-use crate::rules::lend::{self, LendBudget};
-use crate::rules::{engines, isolation};
-use crate::state::{NodeRequest, RequestSpec, RequestedAttempt, State};
 
 /// Most requests in one command.
 const REQUESTS_MAX: usize = 256;

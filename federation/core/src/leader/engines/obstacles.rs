@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::state::{NodeRequest, RequestSpec};
 use specs::id::{NodeId, NodeRequestId};
 use specs::unit::{Instant, Millis};
 use specs::wire::engine::{AllocationPhase, AllocationReport, Obstacle};
@@ -10,7 +11,6 @@ use specs::wire::engine::{AllocationPhase, AllocationReport, Obstacle};
 use super::failures::{
     EngineUser, FailureKind, Failures, RequestFailure, RequestGroup, YIELD_SPAN,
 };
-use crate::state::{NodeRequest, RequestSpec};
 
 /// How long a request with an obstacle may hold machines while another waits in the cluster.
 const CONTENDED_HOLD_SPAN: Millis = Millis(5_000);

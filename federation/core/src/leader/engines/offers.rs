@@ -3,6 +3,10 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::rules::capacity::attribute;
+use federation_state::rules::engines::{self, KnownEngine};
+use federation_state::rules::lend;
+use federation_state::state::State;
 use specs::id::SiteId;
 use specs::job::{CPU_MILLI_MAX, MEMORY_MIB_MAX};
 use specs::unit::GpuCount;
@@ -11,10 +15,6 @@ use specs::wire::peer::ClassCapacity;
 
 use super::Engines;
 use crate::leader::class_capacity;
-use crate::rules::capacity::attribute;
-use crate::rules::engines::{self, KnownEngine};
-use crate::rules::lend;
-use crate::state::State;
 
 /// The capacity that the engines could request for the home. None of it is free.
 pub(crate) fn capacity(state: &State, home: &SiteId) -> Vec<ClassCapacity> {

@@ -3,15 +3,14 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::era::{era, first_of_era};
+use federation_state::rules::engines;
+use federation_state::state::{NodeRequest, State};
 use specs::id::NodeRequestId;
 use specs::job::pod::fields::set_index;
 use specs::unit::Timestamp;
 use specs::wire::agent::NodeOrders;
 use specs::wire::engine::{EngineOrders, RequestOrder};
-
-use crate::apply::era::{era, first_of_era};
-use crate::rules::engines;
-use crate::state::{NodeRequest, State};
 
 /// Most bytes of the jobs whose ConfigMaps are in the orders of one engine.
 const CONFIG_MAP_BYTES_MAX: usize = 4 << 20;

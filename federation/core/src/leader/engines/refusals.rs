@@ -5,6 +5,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::command::{Command, RefuseJobs, RefusedJob};
+use federation_state::rules::capacity::could_hold;
+use federation_state::rules::{credentials, engines, fits};
+use federation_state::state::{Peer, RequestSpec, State};
 use specs::id::SiteId;
 use specs::job::JobSpec;
 use specs::unit::{Instant, Millis};
@@ -14,14 +18,10 @@ use specs::wire::peer::Demand;
 
 use super::failures::RequestGroup;
 use super::{Engines, candidates};
-use crate::command::{Command, RefuseJobs, RefusedJob};
 use crate::leader::clock::LeaderClock;
 use crate::leader::indexes::Indexes;
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::sites::Sites;
-use crate::rules::capacity::could_hold;
-use crate::rules::{credentials, engines, fits};
-use crate::state::{Peer, RequestSpec, State};
 
 /// Most jobs in one command, and in one report to a home.
 const JOBS_MAX: usize = 256;

@@ -6,6 +6,15 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::command::{
+    Assignment, AssignmentPlace, CloseRequest, Command, CommitPlan, CreateGrant, EndAllocation,
+    LeasePlan, PartPlan,
+};
+use federation_state::rules::held_gpus::of_request;
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::{engines, fits, lend};
+use federation_state::state::charge::Charge;
+use federation_state::state::{Gpu, GrantSlot, Job, Node, NodeRequest, RequestedAttempt, State};
 use specs::id::NodeRequestId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
@@ -14,18 +23,9 @@ use specs::wire::engine::{AllocationPhase, DETAIL_BYTES_MAX, ExcludedMachine, MA
 use super::failures::{FailureKind, RequestFailure, RequestGroup};
 use super::obstacles::Obstacles;
 use super::{Engines, TrackedRequest, startup};
-use crate::command::{
-    Assignment, AssignmentPlace, CloseRequest, Command, CommitPlan, CreateGrant, EndAllocation,
-    LeasePlan, PartPlan,
-};
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::Nodes;
 use crate::leader::peers::Peers;
-use crate::rules::held_gpus::of_request;
-use crate::rules::quota::PlannedUse;
-use crate::rules::{engines, fits, lend};
-use crate::state::charge::Charge;
-use crate::state::{Gpu, GrantSlot, Job, Node, NodeRequest, RequestedAttempt, State};
 
 /// How long a request may hold resources of the cluster before its attempt is placed.
 const START_SPAN: Millis = Millis(30 * 60_000);

@@ -7,16 +7,16 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::apply::preemption::{PreemptionCase, StopsUnderWay, VICTIMS_MAX};
+use federation_state::command::{AttemptKey, CloseRequest, Command, PreemptJobs, RecallGuests};
+use federation_state::rules::engine_limits::{self, EngineLimit};
+use federation_state::rules::{engines, recall};
+use federation_state::state::{Lease, NodeRequest, RecallReason, RequestSpec, State};
 use specs::id::{GpuClass, NodeRequestId};
 use specs::unit::Timestamp;
 
-use crate::apply::preemption::{PreemptionCase, StopsUnderWay, VICTIMS_MAX};
-use crate::command::{AttemptKey, CloseRequest, Command, PreemptJobs, RecallGuests};
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::pending_jobs::Request;
-use crate::rules::engine_limits::{self, EngineLimit};
-use crate::rules::{engines, recall};
-use crate::state::{Lease, NodeRequest, RecallReason, RequestSpec, State};
 
 /// What is left of the engines' limits in one scheduling round.
 pub(super) struct EngineRoom<'a> {

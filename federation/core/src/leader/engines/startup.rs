@@ -1,11 +1,10 @@
 //! Follows the containers that a job runs before its agents: their time, and their failure.
 
+use federation_state::command::RecordStartup;
+use federation_state::state::NodeRequest;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::engine::{AllocationReport, StartupReport};
-
-use crate::command::RecordStartup;
-use crate::state::NodeRequest;
 
 /// The time is committed this often. The rest is not billed if the containers succeed.
 const COMMIT_INTERVAL: Millis = Millis(15_000);

@@ -4,6 +4,9 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
+use federation_state::rules::files::copies::{COPIES, wanted_copies};
+use federation_state::rules::files::stores::{is_orphaned, is_standby};
+use federation_state::state::{State, Store, StoredFolder};
 use specs::id::StoreId;
 use specs::job::files::FolderId;
 use specs::random::Rng;
@@ -12,9 +15,6 @@ use specs::unit::{Instant, Millis};
 use specs::wire::store::StoreSpace;
 
 use super::stores::{SILENCE_MAX, TrackedStore, TrackedStores};
-use crate::rules::files::copies::{COPIES, wanted_copies};
-use crate::rules::files::stores::{is_orphaned, is_standby};
-use crate::state::{State, Store, StoredFolder};
 
 /// A store is given up after a node lease of silence, but not sooner than this.
 const LOST_AFTER_MIN: Millis = Millis(10_000);

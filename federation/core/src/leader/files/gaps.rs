@@ -4,6 +4,8 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::fits;
+use federation_state::state::State;
 use specs::id::{SiteId, StoreId};
 use specs::job::files::FolderId;
 use specs::unit::Instant;
@@ -11,8 +13,6 @@ use specs::wire::cached_copies::FolderGap;
 
 use crate::leader::Leader;
 use crate::leader::placement::file_locations::data_folders;
-use crate::rules::fits;
-use crate::state::State;
 
 /// Most comparisons in the orders of a store, and most jobs for which they are made.
 const GAPS_MAX: usize = 256;

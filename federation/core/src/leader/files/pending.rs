@@ -5,6 +5,12 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::command::{EndFileWaits, JobFileWait};
+use federation_state::rules::files::inputs::{Readiness, readiness};
+use federation_state::rules::files::parts::former_host;
+use federation_state::state::{
+    Attempt, FileWait, FileWaitKind, JobFiles, NodeRequest, RequestedAttempt, State,
+};
 use specs::id::{Epoch, JobId, NodeId, Revision, SiteId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, NodeReport};
@@ -13,13 +19,7 @@ use specs::wire::parts::{
 };
 use specs::wire::peer::{PeerOrders, PeerReport};
 
-use crate::command::{EndFileWaits, JobFileWait};
 use crate::leader::clock::LeaderClock;
-use crate::rules::files::inputs::{Readiness, readiness};
-use crate::rules::files::parts::former_host;
-use crate::state::{
-    Attempt, FileWait, FileWaitKind, JobFiles, NodeRequest, RequestedAttempt, State,
-};
 
 /// Most waits that one command ends.
 const ENDED_MAX: usize = 5_000;

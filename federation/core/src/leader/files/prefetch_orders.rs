@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::state::{Node, State};
 use specs::id::{NodeId, SiteId};
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
@@ -13,7 +14,6 @@ use specs::wire::prefetch::{HostCache, InputKey, LISTED_INPUTS_MAX, LargeInput, 
 use crate::leader::Leader;
 use crate::leader::placement::node_caches::KeyedInput;
 use crate::leader::placement::prefetches::Prefetches;
-use crate::state::{Node, State};
 
 /// A home's orders end after this long without its answer.
 const HOME_SILENCE: Millis = Millis(30_000);

@@ -9,6 +9,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use federation_state::command::{Command, DropCopies, LoseFolders};
+use federation_state::rules::files::copies::all_folders;
+use federation_state::rules::files::logs::is_recent_log;
+use federation_state::rules::files::space::FoldersInUse;
+use federation_state::state::table::Table;
+use federation_state::state::{Job, State, StoredFolder};
 use specs::id::{Revision, StoreId};
 use specs::job::files::{Folder, FolderId};
 use specs::unit::{Instant, Millis, Timestamp};
@@ -16,12 +22,6 @@ use specs::version::ClusterVersion;
 use specs::wire::store::{CopyState, TransferOrder};
 
 use super::copy_targets::{CopyTargets, Liveness, StoreStatus, surplus_copy};
-use crate::command::{Command, DropCopies, LoseFolders};
-use crate::rules::files::copies::all_folders;
-use crate::rules::files::logs::is_recent_log;
-use crate::rules::files::space::FoldersInUse;
-use crate::state::table::Table;
-use crate::state::{Job, State, StoredFolder};
 
 /// Most copies that one store is ordered to send.
 const ORDERED_MAX: usize = 64;

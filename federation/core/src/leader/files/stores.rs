@@ -5,6 +5,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use federation_state::apply::era::store_era;
+use federation_state::command::{Command, LoseFolders, UpdateStore};
+use federation_state::rules::files::copies::takes_copies;
+use federation_state::rules::files::stores::takes_new_files;
+use federation_state::state::table::Table;
+use federation_state::state::{State, StoredFolder};
 use specs::id::StoreId;
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
@@ -16,13 +22,7 @@ use specs::wire::store::{
     InventoryPage, PAGE_FOLDERS_MAX, StoreReport, StoreSpace, TransferStatus,
 };
 
-use crate::apply::era::store_era;
-use crate::command::{Command, LoseFolders, UpdateStore};
 use crate::leader::placement::file_locations::FileLocations;
-use crate::rules::files::copies::takes_copies;
-use crate::rules::files::stores::takes_new_files;
-use crate::state::table::Table;
-use crate::state::{State, StoredFolder};
 
 /// A store is down after this long without a report.
 pub(super) const SILENCE_MAX: Millis = Millis(5_000);

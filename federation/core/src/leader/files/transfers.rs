@@ -3,6 +3,13 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::apply::address::own_addresses;
+use federation_state::apply::era::store_era;
+use federation_state::command::Command;
+use federation_state::rules::files::copies::takes_copies;
+use federation_state::rules::files::inputs::{start_files, upload_placement};
+use federation_state::rules::fits;
+use federation_state::state::{Job, State};
 use specs::id::{NodeId, SiteId, StoreId};
 use specs::job::files::{Folder, FolderId};
 use specs::unit::Instant;
@@ -19,16 +26,9 @@ use super::buckets;
 use super::copy_targets::CopyTargets;
 use super::pending::{HANDOVER, HOLDER_SILENCE};
 use super::stores::unrecorded_folders;
-use crate::apply::address::own_addresses;
-use crate::apply::era::store_era;
-use crate::command::Command;
 use crate::leader::Leader;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::scheduler::Staging;
-use crate::rules::files::copies::takes_copies;
-use crate::rules::files::inputs::{start_files, upload_placement};
-use crate::rules::fits;
-use crate::state::{Job, State};
 
 /// The result of a store's report.
 #[derive(Debug)]

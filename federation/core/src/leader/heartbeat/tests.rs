@@ -4,13 +4,13 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::state::Node;
+use federation_state::state::table::Table;
 use proptest::prelude::*;
 use specs::id::{HeartbeatSeq, Incarnation, NodeId, Revision};
 use specs::unit::{Instant, Millis};
 
 use crate::leader::heartbeat::{HeartbeatTracker, NodeLiveness};
-use crate::state::Node;
-use crate::state::table::Table;
 
 const REIGN: Instant = Instant(1_000);
 const AFTER: Millis = Millis(500);

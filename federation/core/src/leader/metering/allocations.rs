@@ -5,13 +5,12 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::command::{AllocationTime, Command, CountAllocations};
+use federation_state::state::{NodeRequest, State};
 use specs::id::NodeRequestId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::NodeReport;
 use specs::wire::engine::AllocationPhase;
-
-use crate::command::{AllocationTime, Command, CountAllocations};
-use crate::state::{NodeRequest, State};
 
 /// The times are committed this often. A change of leader loses the rest.
 const COMMIT_INTERVAL: Millis = Millis(15_000);

@@ -5,6 +5,10 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::command::{AnswerBatch, Command, RecordTariff, SettleBatch};
+use federation_state::rules::metering::{batches, closes, gaps, tariffs};
+use federation_state::state::State;
+use federation_state::state::metering::{LoanKey, Tariff};
 use specs::id::{Epoch, JobId, Revision, SiteId};
 use specs::signals::PRICES_MAX;
 use specs::unit::{Instant, Millis, Timestamp};
@@ -15,11 +19,7 @@ use specs::version::ClusterVersion;
 use specs::wire::peer::{GuestPhase, PeerOrders, PeerReport};
 
 use super::readings::{LOAD_REACH, LatestReadings};
-use crate::command::{AnswerBatch, Command, RecordTariff, SettleBatch};
 use crate::leader::clock::LeaderClock;
-use crate::rules::metering::{batches, closes, gaps, tariffs};
-use crate::state::State;
-use crate::state::metering::{LoanKey, Tariff};
 
 /// How often a host reports the power and utilization of running guests.
 const RUNNING_INTERVAL: Millis = Millis(10_000);

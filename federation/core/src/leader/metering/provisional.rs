@@ -3,6 +3,9 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::metering::tariffs::record_of;
+use federation_state::state::State;
+use federation_state::state::metering::{MeteredDay, UnbilledLoan};
 use specs::id::SiteId;
 use specs::unit::Millis;
 use specs::usage::{
@@ -13,9 +16,6 @@ use specs::usage::{
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::Nodes;
 use crate::leader::peers::Peers;
-use crate::rules::metering::tariffs::record_of;
-use crate::state::State;
-use crate::state::metering::{MeteredDay, UnbilledLoan};
 
 pub(crate) struct ProvisionalUsage<'a> {
     pub clock: LeaderClock,

@@ -3,15 +3,15 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::command::{Command, RecordParts};
+use federation_state::state::State;
+use federation_state::state::metering::{Meter, MeteredPart};
 use specs::id::{JobId, LeaseId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::usage::{GpuLoad, MeterReading, TimeSpan};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, NodeReport};
 
-use crate::command::{Command, RecordParts};
 use crate::leader::clock::LeaderClock;
-use crate::state::State;
-use crate::state::metering::{Meter, MeteredPart};
 
 /// Readings are committed this often. A leader that fails together with a node loses the rest.
 const COMMIT_INTERVAL: Millis = Millis(60_000);

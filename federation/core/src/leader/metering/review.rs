@@ -3,17 +3,21 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::command::{
+    Command, CountReservations, MarkBudget, ReviewMeters, SetSpentBudgets,
+};
+use federation_state::rules::metering::batches::overdue;
+use federation_state::rules::metering::budgets::{
+    payers, period_of, spending_in, with_final_records,
+};
+use federation_state::rules::metering::credits::after_credits;
+use federation_state::rules::metering::reservations::is_count_due;
+use federation_state::state::State;
 use specs::id::AccountId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::usage::Budget;
 
 use super::provisional::ProvisionalUsage;
-use crate::command::{Command, CountReservations, MarkBudget, ReviewMeters, SetSpentBudgets};
-use crate::rules::metering::batches::overdue;
-use crate::rules::metering::budgets::{payers, period_of, spending_in, with_final_records};
-use crate::rules::metering::credits::after_credits;
-use crate::rules::metering::reservations::is_count_due;
-use crate::state::State;
 
 const BUDGET_INTERVAL: Millis = Millis(500);
 /// The interval grows by a millisecond for this many attempts, because a review visits each.

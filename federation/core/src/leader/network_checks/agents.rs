@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 
+use federation_state::state::State;
 use specs::codec::Blob;
 use specs::id::{Incarnation, NodeId};
 use specs::unit::{Instant, Millis};
@@ -11,8 +12,6 @@ use specs::wire::failure::truncate_description;
 use specs::wire::network_check::{
     EXCHANGE_LIMIT, NetworkCheckReport, PairEnd, PairId, PairOrder, PairResult, PairStatus,
 };
-
-use crate::state::State;
 
 /// An agent that has not responded for this long is left out.
 pub(super) const RESPONSE_LIMIT: Millis = Millis(10_000);

@@ -8,10 +8,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::state::Node;
 use specs::id::{GpuClass, NodeId};
 use specs::wire::network_check::{CheckedNode, NetworkVerdict, PairEnd, PairResult, rate_text};
-
-use crate::state::Node;
 
 pub(super) const SILENT: &str = "its agent does not respond";
 /// This many members have a good pair beside a bad one.

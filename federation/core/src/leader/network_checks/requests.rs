@@ -4,6 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 
+use federation_state::state::State;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{LeaseId, NodeId, RequestId};
 use specs::unit::Instant;
@@ -12,7 +13,6 @@ use specs::wire::network_check::{CheckedNode, NetworkVerdict, NodeCheckNetwork};
 use super::diagnosis::{SILENT, skipped};
 use super::{CheckPurpose, NetworkChecks};
 use crate::leader::Leader;
-use crate::state::State;
 
 /// Most requests that run or wait, and most answers that are retained.
 const REQUESTS_MAX: usize = 32;

@@ -2,17 +2,17 @@
 
 use alloc::vec::Vec;
 
+use federation_state::command::RecordedVerdict;
+use federation_state::rules::network_faults::is_unstarted;
+use federation_state::state::State;
+use federation_state::state::network_fault::FailedCheck;
 use specs::id::{LeaseId, NodeId};
 use specs::unit::{Instant, Millis};
 use specs::wire::network_check::{CheckedNode, NetworkVerdict, PairResult};
 
 use super::agents::{CheckAgents, OpenPair, PairProgress};
 use super::diagnosis::{Diagnosis, MEMBERS_MIN, MeasuredPair, RateGroup};
-use crate::command::RecordedVerdict;
 use crate::leader::clock::LeaderClock;
-use crate::rules::network_faults::is_unstarted;
-use crate::state::State;
-use crate::state::network_fault::FailedCheck;
 
 /// No round begins later than this, plus the time limits of [`COMMAND_ROUNDS`] commands.
 const ROUNDS_LIMIT: Millis = Millis(45_000);

@@ -3,14 +3,14 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::rules::network_faults::withdrawals_left;
+use federation_state::state::{Node, PermitKind, State};
 use specs::id::{LeaseId, NodeId};
 use specs::unit::{Instant, Millis};
 
 use super::diagnosis::{Diagnosis, MEMBERS_MIN, RateGroup};
 use super::rounds::CheckRounds;
 use super::{CheckPurpose, GangStart, NetworkChecks};
-use crate::rules::network_faults::withdrawals_left;
-use crate::state::{Node, PermitKind, State};
 
 impl NetworkChecks {
     /// The nodes whose check a gang waits for. A known fault needs a second check only if that

@@ -3,12 +3,11 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::state::{Lease, State};
 use specs::id::LeaseId;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, NodeReport, Outcome};
-
-use crate::state::{Lease, State};
 
 /// The starts and ends of attempts that the log does not have yet. `is_current` means that the
 /// report lists every attempt that its incarnation has.

@@ -3,15 +3,14 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::apply::burn_in::{SINCE, is_forbidden, kind_of, permit_budget};
+use federation_state::command::{NewPermit, PermitBurnIns, PermitEnd};
+use federation_state::rules;
+use federation_state::state::{BurnInRequest, Gpu, Node, Permit, State};
 use specs::gpu::{BurnInEnd, BurnInPermit, BurnInTier, GpuReport, GpuState};
 use specs::id::{GpuIndex, Incarnation, NodeId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::NodeReport;
-
-use crate::apply::burn_in::{SINCE, is_forbidden, kind_of, permit_budget};
-use crate::command::{NewPermit, PermitBurnIns, PermitEnd};
-use crate::rules;
-use crate::state::{BurnInRequest, Gpu, Node, Permit, State};
 
 /// Most permits of one command.
 const PERMITS_MAX: usize = 1_024;

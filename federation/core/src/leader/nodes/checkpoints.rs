@@ -6,13 +6,12 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::command::{Command, RecordCheckpoint};
+use federation_state::state::{Lease, State};
 use specs::id::{LeaseId, NodeId};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeReport;
-
-use crate::command::{Command, RecordCheckpoint};
-use crate::state::{Lease, State};
 
 /// The checkpoint times by node and lease. A node without checkpoints has no entry.
 #[derive(Debug, Clone, Default)]

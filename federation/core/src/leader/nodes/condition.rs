@@ -3,11 +3,11 @@
 use alloc::format;
 use alloc::string::String;
 
+use federation_state::state::{Lease, State};
 use specs::unit::{Instant, Millis};
 use specs::wire::failure::{AttemptCondition, SILENT_NODES_MAX, SilentNode};
 
 use super::{Nodes, reclaim};
-use crate::state::{Lease, State};
 
 const MINUTE: Millis = Millis(60_000);
 /// The unit of a guest's silence in its first minute.

@@ -4,13 +4,12 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::apply::eviction;
+use federation_state::command::EvictJobs;
+use federation_state::state::table::Table;
+use federation_state::state::{Node, State};
 use specs::id::NodeId;
 use specs::unit::Timestamp;
-
-use crate::apply::eviction;
-use crate::command::EvictJobs;
-use crate::state::table::Table;
-use crate::state::{Node, State};
 
 /// The deadline of each drain, or zero for a node whose agent is stopping. The cost of an update is
 /// proportional to the nodes that changed.

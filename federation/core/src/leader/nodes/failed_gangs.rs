@@ -6,6 +6,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
+use federation_state::state::{Lease, NodeAllocation, State, StopReason};
 use specs::id::{LeaseId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
@@ -13,7 +14,6 @@ use specs::wire::agent::{AttemptReport, Cause, Ending, Outcome};
 
 use super::tracked_node::TrackedNodes;
 use crate::leader::clock::LeaderClock;
-use crate::state::{Lease, NodeAllocation, State, StopReason};
 
 /// The nodes of a deferred gang are visited again after a millisecond for each this many nodes.
 /// All of them repeat their errors, so a visit for each report would take quadratic time.

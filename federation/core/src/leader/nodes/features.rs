@@ -2,12 +2,11 @@
 
 use alloc::collections::BTreeSet;
 
+use federation_state::command::RecordFeatures;
+use federation_state::state::State;
 use specs::job::{JobFeature, JobSpec};
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeReport;
-
-use crate::command::RecordFeatures;
-use crate::state::State;
 
 /// The features of the report, if the site has recorded others. Features that this release does not
 /// know are omitted, because the site could not support them.

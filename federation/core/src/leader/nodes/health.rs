@@ -3,6 +3,11 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply;
+use federation_state::apply::health::condition;
+use federation_state::command::{MarkNode, RecordGpuFault, RecordHealth, RecordPortFault};
+use federation_state::rules::health::{SINCE, trust};
+use federation_state::state::{Gpu, GpuCondition, State};
 use specs::gpu::{GpuHealth, GpuReport, GpuState};
 use specs::released::reason::UNPROVEN;
 use specs::unit::Timestamp;
@@ -11,11 +16,6 @@ use specs::wire::agent::{NodeReport, TROUBLE_BYTES_MAX};
 use specs::wire::failure::{GpuFault, truncate_description};
 
 use super::burn_in_permits;
-use crate::apply;
-use crate::apply::health::condition;
-use crate::command::{MarkNode, RecordGpuFault, RecordHealth, RecordPortFault};
-use crate::rules::health::{SINCE, trust};
-use crate::state::{Gpu, GpuCondition, State};
 
 /// The GPU states, burn-in results and proofs in a report that the log does not have yet.
 pub(super) fn gpu_update(

@@ -2,10 +2,10 @@
 //!
 //! That node may still refuse the gang, and a gang without retries must not have started by then.
 
+use federation_state::state::{Lease, State};
 use specs::wire::agent::{AttemptPhase, NodeOrders};
 
 use super::tracked_node::TrackedNodes;
-use crate::state::{Lease, State};
 
 pub(super) fn hold(state: &State, tracked: &TrackedNodes, orders: &mut NodeOrders) {
     for order in orders.leases.iter_mut().filter(|order| order.launch.is_some()) {

@@ -2,13 +2,13 @@
 
 use alloc::vec::Vec;
 
+use federation_state::apply::image::is_news;
+use federation_state::command::RecordImage;
+use federation_state::state::{Lease, State};
 use specs::wire::agent::NodeReport;
 use specs::wire::image::PullProgress;
 
 use super::tracked_node::TrackedNodes;
-use crate::apply::image::is_news;
-use crate::command::RecordImage;
-use crate::state::{Lease, State};
 
 /// The resolved images in a report that the log does not have yet.
 pub(super) fn updates(state: &State, report: &NodeReport) -> Vec<RecordImage> {

@@ -3,15 +3,14 @@
 use alloc::format;
 use alloc::string::String;
 
+use federation_state::command::RecordIsolation;
+use federation_state::rules::isolation::bars_guests;
+use federation_state::state::{Lease, Node, State};
 use specs::isolation::NodeIsolation;
 use specs::isolation::network::{NODE_ADDRESSES_MAX, NodeNetwork};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptReport, Cause, Ending, NodeReport, Outcome};
-
-use crate::command::RecordIsolation;
-use crate::rules::isolation::bars_guests;
-use crate::state::{Lease, Node, State};
 
 /// Longer texts of a report are truncated.
 const TEXT_BYTES_MAX: usize = 512;

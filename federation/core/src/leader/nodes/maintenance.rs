@@ -3,17 +3,16 @@
 use alloc::format;
 use alloc::string::String;
 
+use federation_state::apply::reboot;
+use federation_state::command::{AdvanceReboots, Command, EndReboot, OrderReboot, SuspectNode};
+use federation_state::state::maintenance::Reboot;
+use federation_state::state::{Node, State};
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{NodeReport, TROUBLE_BYTES_MAX};
 use specs::wire::node::{RebootOrder, RebootPhase, RebootReport};
-
-use crate::apply::reboot;
-use crate::command::{AdvanceReboots, Command, EndReboot, OrderReboot, SuspectNode};
-use crate::state::maintenance::Reboot;
-use crate::state::{Node, State};
 
 /// The maintenance that an agent supports, according to its last report.
 #[derive(Debug, Clone, Copy)]

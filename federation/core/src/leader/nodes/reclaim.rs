@@ -1,14 +1,13 @@
 //! Decides when the leases of a suspected node are reclaimed: after the site's node lease, or
 //! earlier for jobs that set `restart_after`.
 
+use federation_state::command::{Command, ReclaimJobs, ReclaimNode};
+use federation_state::state::{Lease, State};
 use specs::id::{NodeId, Revision};
 use specs::job::OnPartition;
 use specs::site::surely_over;
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
-
-use crate::command::{Command, ReclaimJobs, ReclaimNode};
-use crate::state::{Lease, State};
 
 /// The command that reclaims the expired leases of a suspected node, if it has any.
 pub(super) fn due(

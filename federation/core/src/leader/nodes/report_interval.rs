@@ -4,12 +4,11 @@
 //! after a report, packets on the connection that brought it show that the agent runs. They delay a
 //! suspicion and a takeover. They renew no lease and clear no suspicion.
 
+use federation_state::rules::site_size::RENEWALS_PER_TERM;
 use specs::id::HeartbeatSeq;
 use specs::site::Terms;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{AttemptPhase, DesiredState, NodeOrders, NodeReport, ValidityKind};
-
-use crate::rules::site_size::RENEWALS_PER_TERM;
 
 /// Packets count for this many intervals after a report. An overloaded leader refuses reports, and
 /// each suspicion would cost it two commits and two further reports.

@@ -2,11 +2,11 @@
 //!
 //! Each report repeats its node's phase, so a new leader needs no record of it.
 
+use federation_state::state::{Lease, State};
 use specs::job::setup::SetupPhase;
 use specs::wire::agent::{NodeOrders, NodeReport};
 
 use super::tracked_node::TrackedNodes;
-use crate::state::{Lease, State};
 
 pub(super) fn release(
     state: &State,

@@ -7,13 +7,13 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::command::StopStalledLease;
+use federation_state::state::{Lease, State};
 use specs::id::LeaseId;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::NodeReport;
 
 use super::tracked_node::TrackedNodes;
-use crate::command::StopStalledLease;
-use crate::state::{Lease, State};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Stalls {

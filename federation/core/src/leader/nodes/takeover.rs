@@ -2,13 +2,13 @@
 
 use alloc::format;
 
+use federation_state::apply::remove_node::waits_there;
+use federation_state::state::{Node, State};
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
 
 use super::tracked_node::TrackedNodes;
-use crate::apply::remove_node::waits_there;
-use crate::state::{Node, State};
 
 /// Checks that a new incarnation may register.
 ///

@@ -8,15 +8,15 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::apply::breaker;
+use federation_state::command::CordonGpu;
+use federation_state::rules::health::Availability;
+use federation_state::state::{Gpu, State};
 use specs::gpu::{QUARANTINED_FEW, cut_to_limit};
 use specs::id::{GpuClass, GpuIndex, NodeId};
 use specs::released::gpu::CordonKind;
 
 use super::GpuFault;
-use crate::apply::breaker;
-use crate::command::CordonGpu;
-use crate::rules::health::Availability;
-use crate::state::{Gpu, State};
 
 /// Most cordons that are lifted at once. Each of these GPUs then needs a burn-in.
 const LIFTED_MAX: usize = 64;

@@ -7,6 +7,9 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::command::Command;
+use federation_state::rules;
+use federation_state::state::State;
 use specs::gpu::measure::OutlierSeverity;
 use specs::gpu::{BurnInResult, QUARANTINES_SPAN, RESULTS_MAX};
 use specs::id::{GpuIndex, Incarnation, NodeId, Revision};
@@ -15,11 +18,8 @@ use specs::wire::agent::NodeReport;
 
 use super::cordon::{self, CordonCandidate};
 use super::{Comparison, GpuResults};
-use crate::command::Command;
 use crate::leader::alarm::Alarm;
 use crate::leader::nodes::tracked_node::TrackedNodes;
-use crate::rules;
-use crate::state::State;
 
 /// Most nodes whose results are imported in one poll.
 const IMPORTED_MAX: usize = 16;

@@ -3,6 +3,10 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::apply::peering::host::{Admission, Specs, in_use, judge};
+use federation_state::command::{ApplyPeerOrders, AttemptKey, AttemptLimit, GuestSignals};
+use federation_state::rules::peer_proofs;
+use federation_state::state::{GuestKey, State};
 use specs::id::{Epoch, JobId, Revision, SiteId};
 use specs::job::packed::PackedSpec;
 use specs::job::user_signal::SIGNAL_ORDERS_MAX;
@@ -12,11 +16,6 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::DesiredState;
 use specs::wire::image::RegistryCredential;
 use specs::wire::peer::{GuestPhase, LoanOrder, Loans, PeerOrders};
-
-use crate::apply::peering::host::{Admission, Specs, in_use, judge};
-use crate::command::{ApplyPeerOrders, AttemptKey, AttemptLimit, GuestSignals};
-use crate::rules::peer_proofs;
-use crate::state::{GuestKey, State};
 
 /// A report that this leader sent to a home.
 #[derive(Debug, Clone)]

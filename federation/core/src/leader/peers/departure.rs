@@ -9,17 +9,17 @@
 //! A peer of an earlier release reports no stage. It is removed once this side is drained.
 //! A side that hears `forced` does the same, because the peer accepts none of its reports.
 
+use federation_state::apply::peering::stages::is_removable;
+use federation_state::command::{Command, RemovePeer, SetPeering};
+use federation_state::rules::recall::SINCE;
+use federation_state::state::State;
 use specs::id::SiteId;
 use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis};
 use specs::wire::peer::PeerReport;
 
 use super::hosts::TrackedHost;
-use crate::apply::peering::stages::is_removable;
-use crate::command::{Command, RemovePeer, SetPeering};
 use crate::leader::clock::LeaderClock;
-use crate::rules::recall::SINCE;
-use crate::state::State;
 
 /// Within this time after the last guest's end, its node has reported output that is still unsent.
 const DRAINED_AFTER: Millis = Millis(3_000);

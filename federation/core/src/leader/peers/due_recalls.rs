@@ -4,15 +4,14 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::apply::peering::recall::is_due;
+use federation_state::apply::peering::stages::overdue_jobs;
+use federation_state::command::{Command, RecallGuests, WithdrawJobs};
+use federation_state::rules::recall::SINCE;
+use federation_state::state::{Lease, RecallReason, State};
 use specs::id::LeaseId;
 use specs::site::PeeringStage;
 use specs::unit::Timestamp;
-
-use crate::apply::peering::recall::is_due;
-use crate::apply::peering::stages::overdue_jobs;
-use crate::command::{Command, RecallGuests, WithdrawJobs};
-use crate::rules::recall::SINCE;
-use crate::state::{Lease, RecallReason, State};
 
 pub(super) fn poll(state: &State, at: Timestamp, commands: &mut Vec<Command>) {
     if state.version < SINCE {

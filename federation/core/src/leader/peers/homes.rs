@@ -3,16 +3,16 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::apply::address;
+use federation_state::command::Command;
+use federation_state::state::{Lease, Peer, State};
 use specs::id::{Epoch, HeartbeatSeq, JobId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::DesiredState;
 use specs::wire::peer::{Demand, GuestPhase, PROOFS_SHOWN_MAX, PeerOrders, PeerReport, ProofKey};
 
 use super::apply_orders::{self, SentReport};
-use crate::apply::address;
-use crate::command::Command;
 use crate::leader::metering::exchange::settlement;
-use crate::state::{Lease, Peer, State};
 
 /// Most reports to one home that are remembered while their answers are pending.
 const PENDING_MAX: usize = 32;

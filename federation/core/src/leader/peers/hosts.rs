@@ -5,6 +5,10 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::address;
+use federation_state::command::{ClearPeerSuspicion, Command, RecordPeer, RecordProofs};
+use federation_state::rules::{data_sets, peer_proofs, sessions};
+use federation_state::state::{JobPhase, Peer, State};
 use specs::id::{JobId, Revision, SiteId};
 use specs::signals::{PRICES_MAX, SiteCosts};
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
@@ -17,8 +21,6 @@ use specs::wire::peer::{
 
 use super::messages;
 use super::proof_requests::ProofRequests;
-use crate::apply::address;
-use crate::command::{ClearPeerSuspicion, Command, RecordPeer, RecordProofs};
 use crate::leader::clock::LeaderClock;
 use crate::leader::engines::offers;
 use crate::leader::heartbeat::HeartbeatTracker;
@@ -26,9 +28,6 @@ use crate::leader::nodes::attempt_updates::is_caused_by_job;
 use crate::leader::placement::sites::PeerStatus;
 use crate::leader::placement::sites::cost::signals_of;
 use crate::leader::placement::sites::forecast::CLASSES_MAX;
-use crate::rules::sessions;
-use crate::rules::{data_sets, peer_proofs};
-use crate::state::{JobPhase, Peer, State};
 
 /// What this leader, as a home, knows of one host.
 #[derive(Debug, Clone, Default)]

@@ -5,6 +5,15 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::apply::address::own_addresses;
+use federation_state::rules::isolation::has_fixed_work_folder;
+use federation_state::rules::{
+    cpu_jobs, credentials, data_sets, engines, host_network, lend, network, peer_proofs, recall,
+    repair, residency, resources, sessions,
+};
+use federation_state::state::index::count_gpus;
+use federation_state::state::metering::LoanKey;
+use federation_state::state::{Gpu, Grant, GrantSlot, JobPhase, State, StopReason};
 use specs::id::{Epoch, HeartbeatSeq, JobId, Revision, SiteId};
 use specs::job::packed::PackedSpec;
 use specs::unit::GpuCount;
@@ -17,17 +26,8 @@ use specs::wire::peer::{
     PeerReport, Slot,
 };
 
-use crate::apply::address::own_addresses;
 use crate::leader::metering::exchange::receipt_for;
 use crate::leader::orders::endpoint_of;
-use crate::rules::isolation::has_fixed_work_folder;
-use crate::rules::{
-    cpu_jobs, credentials, data_sets, engines, host_network, lend, network, peer_proofs, recall,
-    repair, residency, resources, sessions,
-};
-use crate::state::index::count_gpus;
-use crate::state::metering::LoanKey;
-use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State, StopReason};
 
 /// The approximate size of one slot of a loan in an answer.
 const SLOT_BYTES: usize = 128;

@@ -3,13 +3,12 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::rules::peer_proofs;
+use federation_state::state::table::Table;
+use federation_state::state::{BorrowedGrant, BorrowedGrantKey, State};
 use specs::id::SiteId;
 use specs::unit::{Instant, Millis};
 use specs::wire::peer::{PROOFS_SHOWN_MAX, PeerReport, ProofKey, ShownProof};
-
-use crate::rules::peer_proofs;
-use crate::state::table::Table;
-use crate::state::{BorrowedGrant, BorrowedGrantKey, State};
 
 /// The delay before a missing proof is requested again. It doubles with each request.
 const RETRY_DELAY: Millis = Millis(1_000);

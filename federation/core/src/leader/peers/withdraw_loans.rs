@@ -10,12 +10,11 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::command::{Assignment, AssignmentPlace, AttemptKey, WithdrawLoans};
+use federation_state::state::{JobPhase, Peer, State};
 use specs::id::{Epoch, JobId, Revision, SiteId};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
-
-use crate::command::{Assignment, AssignmentPlace, AttemptKey, WithdrawLoans};
-use crate::state::{JobPhase, Peer, State};
 
 /// The loans that this leader drew and has not listed in any answer.
 #[derive(Debug, Clone, Default)]

@@ -9,6 +9,11 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::rules::host_network::{self, NetworkUser};
+use federation_state::rules::{fits, peer_proofs, resources};
+use federation_state::state::cpu_memory::{CpuMemory, loan_nodes};
+use federation_state::state::index::{DrawKey, NamedKey};
+use federation_state::state::{BorrowedGrant, State, VerifiedProof};
 use specs::gpu::ProofNeed;
 use specs::id::{GpuClass, GpuIndex, GrantId, NodeId, SiteId};
 use specs::job::{JobSpec, TopologyLevel};
@@ -20,11 +25,6 @@ use super::capacity_index::number;
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
 use super::node_caches::PreferredNodes;
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::host_network::{self, NetworkUser};
-use crate::rules::{fits, peer_proofs, resources};
-use crate::state::cpu_memory::{CpuMemory, loan_nodes};
-use crate::state::index::{DrawKey, NamedKey};
-use crate::state::{BorrowedGrant, State, VerifiedProof};
 
 /// How long a proof must remain valid after the plan.
 const PROOF_MARGIN_MILLIS: u64 = 10_000;
@@ -79,7 +79,8 @@ impl<'a> BorrowedGpus<'a> {
         };
         for (id, grant) in state.held_at(peer).filter(|(_, it)| !it.recalled && !it.returned) {
             for slot in &grant.slots {
-                if crate::rules::engines::bound_attempt(slot.facts.as_deref()) != attempt {
+                if federation_state::rules::engines::bound_attempt(slot.facts.as_deref()) != attempt
+                {
                     continue;
                 }
                 let node = borrowed.nodes.entry(&slot.node).or_default();

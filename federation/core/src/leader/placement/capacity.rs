@@ -14,6 +14,12 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::command::PartPlan;
+use federation_state::rules::host_network::{self, NetworkUser};
+use federation_state::rules::{cpu_jobs, fits, network};
+use federation_state::state::cpu_memory::CpuMemory;
+use federation_state::state::table::Table;
+use federation_state::state::{Gpu, Node, State};
 use specs::id::{GpuClass, GpuIndex, NodeId};
 use specs::isolation::RunAs;
 use specs::job::script_resources::NodeSize;
@@ -28,12 +34,6 @@ use super::capacity_index::{
 };
 use super::fragmentation::JobMix;
 use super::interner::{self, Interner};
-use crate::command::PartPlan;
-use crate::rules::host_network::{self, NetworkUser};
-use crate::rules::{cpu_jobs, fits, network};
-use crate::state::cpu_memory::CpuMemory;
-use crate::state::table::Table;
-use crate::state::{Gpu, Node, State};
 use node_load::NodeLoad;
 
 /// The attribute of nodes whose GPUs are all of one class. Exclusive requests require it, because
@@ -244,7 +244,7 @@ impl Capacity {
         entries.flat_map(|entry| &entry.shapes).map(|(at, _)| *at)
     }
 
-    /// Converts a job's [`placement_spec`](crate::state::Job::placement_spec) to a request to the
+    /// Converts a job's [`placement_spec`](federation_state::state::Job::placement_spec) to a request to the
     /// index; none if the site has none of its classes.
     fn ask(&self, spec: &JobSpec) -> Option<Ask> {
         let classes = self.covered_by(&spec.gpu_classes);

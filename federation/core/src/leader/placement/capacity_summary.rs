@@ -9,6 +9,10 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::{self, resources};
+use federation_state::state::cpu_memory::CpuMemory;
+use federation_state::state::table::Table;
+use federation_state::state::{Node, State};
 use specs::id::{GpuClass, NodeId};
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
@@ -16,10 +20,6 @@ use specs::wire::agent::NodeFacts;
 use specs::wire::peer::ClassCapacity;
 
 use crate::leader::class_capacity;
-use crate::rules::{self, resources};
-use crate::state::cpu_memory::CpuMemory;
-use crate::state::table::Table;
-use crate::state::{Node, State};
 
 /// Sums over all nodes that take guests.
 #[derive(Debug, Clone, Default)]

@@ -9,6 +9,8 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::cpu_jobs;
+use federation_state::state::{Job, State};
 use specs::id::{GpuClass, JobId};
 use specs::unit::{Millis, Timestamp};
 
@@ -18,8 +20,6 @@ use super::pending_jobs::{PendingJob, Request};
 use super::plan::{Decision, Planner};
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_networks;
-use crate::rules::cpu_jobs;
-use crate::state::{Job, State};
 
 /// The maximum number of time limits that are tried for a job.
 const LIMITS_MAX: usize = 16;

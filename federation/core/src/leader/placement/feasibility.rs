@@ -5,19 +5,19 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::peering;
+use federation_state::rules::cpu_jobs::{self, CpuJobCapacity};
+use federation_state::rules::fits::{self, NodeRequests};
+use federation_state::rules::{host_network, resources};
+use federation_state::state::cpu_memory::CpuMemory;
+use federation_state::state::table::Table;
+use federation_state::state::{Gpu, Node, State};
 use specs::gpu::InventorySource;
 use specs::id::{GpuClass, Incarnation, LeaseId, NodeId};
 use specs::job::{GPU_MILLI, JobSpec, TopologyLevel};
 
 use super::capacity_index::number;
 use super::pending_jobs::ask;
-use crate::apply::peering;
-use crate::rules::cpu_jobs::{self, CpuJobCapacity};
-use crate::rules::fits::{self, NodeRequests};
-use crate::rules::{host_network, resources};
-use crate::state::cpu_memory::CpuMemory;
-use crate::state::table::Table;
-use crate::state::{Gpu, Node, State};
 
 /// The maximum number of distinct requests for which [`Inventory`] caches an answer.
 const CACHED_MAX: usize = 256;

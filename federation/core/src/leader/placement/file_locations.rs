@@ -5,6 +5,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::files::inputs::start_files;
+use federation_state::rules::files::stores::takes_new_files;
+use federation_state::state::{Job, State};
 use specs::id::{SiteId, StoreId};
 use specs::job::JobSpec;
 use specs::job::files::{Folder, FolderId};
@@ -12,9 +15,6 @@ use specs::wire::parts::StartFiles;
 use specs::wire::store::TransferStatus;
 
 use super::peer_copies::PeerCopies;
-use crate::rules::files::inputs::start_files;
-use crate::rules::files::stores::takes_new_files;
-use crate::state::{Job, State};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct FileLocations {

@@ -8,12 +8,12 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::state::table::Table;
+use federation_state::state::{Lease, State};
 use specs::id::{GpuClass, LeaseId};
 
 use super::capacity_index::{ClassIndex, FreeShape, GPU_MILLI, Scorer};
 use super::score::{Mix, NodeRemainder, Shape};
-use crate::state::table::Table;
-use crate::state::{Lease, State};
 
 /// The maximum number of shapes per class that a decision scores. On the openb trace, scoring 8 is
 /// as good as scoring all.

@@ -3,6 +3,8 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::rules::host_network::NetworkUser;
+use federation_state::state::cpu_memory::CpuMemory;
 use specs::id::{GpuClass, NodeId};
 use specs::job::NodeRequirements;
 use specs::unit::GpuCount;
@@ -11,8 +13,6 @@ use specs::wire::agent::NodeFacts;
 use super::capacity_index::{Ask, CapacityIndex, ClassIndex, NodeIndex, NodeShape};
 use super::interner::{self, Interner};
 use super::node_caches::{NodeLimits, PreferredNodes};
-use crate::rules::host_network::NetworkUser;
-use crate::state::cpu_memory::CpuMemory;
 
 /// GPUs by class and node.
 pub(crate) type Counts = BTreeMap<(GpuClass, NodeId), GpuCount>;

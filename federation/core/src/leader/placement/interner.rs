@@ -4,11 +4,11 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::fits;
 use specs::job::{Colocation, NodeRequirements, TopologyLevel};
 use specs::wire::agent::NodeFacts;
 
 use super::capacity_index::{self, AttributeIndex, Fill, GroupIndex, Level, NodeShape, number};
-use crate::rules::fits;
 
 /// An attribute that no node has.
 const UNKNOWN: AttributeIndex = AttributeIndex(u32::MAX);

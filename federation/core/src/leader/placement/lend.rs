@@ -5,6 +5,13 @@ mod replacements;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::apply::peering::reclaim;
+use federation_state::command::{CreateGrant, PartPlan, ReclaimGpus};
+use federation_state::rules::host_network::{self, NetworkUser};
+use federation_state::rules::lend::{LendBudget, count};
+use federation_state::rules::repair::CLAIMS_MAX;
+use federation_state::rules::{self, fits, resources};
+use federation_state::state::{GrantSlot, State, index};
 use specs::gpu::ProofNeed;
 use specs::id::{GpuClass, GpuIndex, NodeId, SiteId};
 use specs::job::NodeRequirements;
@@ -18,13 +25,6 @@ use super::capacity::plan_view::{PlanView, Pool};
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
 use super::interner;
 use super::node_caches::{NodeCaches, PreferredNodes};
-use crate::apply::peering::reclaim;
-use crate::command::{CreateGrant, PartPlan, ReclaimGpus};
-use crate::rules::host_network::{self, NetworkUser};
-use crate::rules::lend::{LendBudget, count};
-use crate::rules::repair::CLAIMS_MAX;
-use crate::rules::{self, fits, resources};
-use crate::state::{GrantSlot, State, index};
 
 /// Most elastic gangs of a home that one round sizes. Each search visits all nodes.
 const SEARCHES_MAX: usize = 32;

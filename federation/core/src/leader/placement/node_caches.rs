@@ -4,12 +4,12 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::files::inputs::start_files;
+use federation_state::state::{Job, State};
 use specs::id::NodeId;
 use specs::wire::prefetch::{CacheReport, InputKey, LISTED_INPUTS_MAX, LargeInput};
 
 use super::capacity_index::{NodeIndex, NodeLimit};
-use crate::rules::files::inputs::start_files;
-use crate::state::{Job, State};
 
 /// A large input with the values that each plan needs.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,12 +3,11 @@
 
 use alloc::collections::BTreeMap;
 
+use federation_state::rules::files::cached_copies::is_reusable;
+use federation_state::state::State;
 use specs::id::SiteId;
 use specs::job::files::{Digest, FolderId};
 use specs::unit::{Instant, Millis};
-
-use crate::rules::files::cached_copies::is_reusable;
-use crate::state::State;
 
 /// A folder counts for this long after a store has listed it.
 const LISTED_FOR: Millis = Millis(30_000);

@@ -6,6 +6,10 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::host_network::NetworkUser;
+use federation_state::state::charge::Charge;
+use federation_state::state::index::QueueKey;
+use federation_state::state::{Job, State};
 use specs::codec::put_present;
 use specs::id::{Epoch, GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
@@ -16,10 +20,6 @@ use specs::unit::{Instant, Millis, Timestamp};
 use super::capacity::plan_view::AskKey;
 use super::node_caches::KeyedInput;
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::rules::host_network::NetworkUser;
-use crate::state::charge::Charge;
-use crate::state::index::QueueKey;
-use crate::state::{Job, State};
 
 /// The maximum number of job groups that a plan visits, and also of further jobs from groups that
 /// did not fit. It bounds the cost of a plan, however long the queue is.

@@ -8,6 +8,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::command::AssignmentPlace;
+use federation_state::rules::fits;
+use federation_state::state::{BorrowedGrant, BorrowedGrantKey, Node, State};
 use specs::id::{Epoch, JobId, NodeId, SiteId};
 use specs::job::{JobFeature, JobSpec};
 use specs::unit::{Instant, Millis};
@@ -17,9 +20,6 @@ use specs::wire::prefetch::CacheReport;
 
 use super::node_caches::{KeyedInput, NodeCaches};
 use super::pending_jobs::Request;
-use crate::command::AssignmentPlace;
-use crate::rules::fits;
-use crate::state::{BorrowedGrant, BorrowedGrantKey, Node, State};
 
 /// A job waits at most this long while no byte arrives.
 const STALL_MAX: Millis = Millis(60_000);

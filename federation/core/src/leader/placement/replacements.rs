@@ -3,11 +3,10 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::rules::fits;
 use specs::id::NodeId;
 use specs::job::{Colocation, TopologyLevel};
 use specs::wire::agent::NodeFacts;
-
-use crate::rules::fits;
 
 /// A node that could run one rank of the gang.
 #[derive(Debug, Clone, Copy)]

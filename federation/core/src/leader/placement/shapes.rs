@@ -4,16 +4,16 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::command::{Command, ReshapeJobs};
+use federation_state::rules::capacity::could_hold;
+use federation_state::rules::{engines, fits, shapes};
+use federation_state::state::State;
 use specs::id::JobId;
 use specs::job::JobSpec;
 use specs::job::script_resources::{NodeSize, ScriptShape};
 
 use super::capacity::Capacity;
 use super::sites::Sites;
-use crate::command::{Command, ReshapeJobs};
-use crate::rules::capacity::could_hold;
-use crate::rules::{engines, fits, shapes};
-use crate::state::State;
 
 /// What could run a shape, in order of preference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

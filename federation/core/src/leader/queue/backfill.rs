@@ -23,6 +23,9 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::task::Poll;
 
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::{self, fits};
+use federation_state::state::State;
 use specs::id::{JobId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
 
@@ -30,9 +33,6 @@ use super::held_nodes::{BackfillHold, PendingPreemption};
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
 use crate::leader::placement::plan::is_due;
-use crate::rules::quota::PlannedUse;
-use crate::rules::{self, fits};
-use crate::state::State;
 use node_scan::NodeScan;
 
 /// The default for how long a job may be skipped.

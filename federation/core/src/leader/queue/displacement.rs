@@ -1,16 +1,16 @@
 //! Finds the running jobs that a job of their account may displace, and the waiting jobs for which
-//! that is worth a search. The rules that `apply` checks are in [`crate::rules::yielding`].
+//! that is worth a search. The rules that `apply` checks are in [`federation_state::rules::yielding`].
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
+use federation_state::rules::yielding::{attained, may_yield, queued_level};
+use federation_state::state::State;
+use federation_state::state::yielding::level;
 use specs::id::{AccountId, LeaseId};
 use specs::unit::{Millis, Timestamp};
 
 use super::preemption::PlanResult;
 use crate::leader::placement::pending_jobs::Request;
-use crate::rules::yielding::{attained, may_yield, queued_level};
-use crate::state::State;
-use crate::state::yielding::level;
 
 /// A job that has been free to spill for this long is assumed to get no grant.
 const GRANT_OVERDUE: Millis = Millis(10_000);

@@ -22,6 +22,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::metering::reservations::unused_milli;
+use federation_state::rules::quota::{QuotaExceeded, exact_use, held_beside, is_due, take};
+use federation_state::state::charge::{Charge, GpuUse, UseKey};
+use federation_state::state::index::QueueKey;
+use federation_state::state::{Job, State};
 use specs::id::{AccountId, GpuClass, JobId, Revision};
 use specs::quota::{CPUS_PER_GPU, Limit, Quota};
 use specs::unit::{Instant, Millis, Timestamp};
@@ -30,11 +35,6 @@ use super::held_nodes::{BackfillHold, PendingPreemption, RepairClaim};
 use super::job_groups::{GroupId, JobGroups};
 use super::lease_ends::FreeSoon;
 use crate::leader::placement::file_locations::FileLocations;
-use crate::rules::metering::reservations::unused_milli;
-use crate::rules::quota::{QuotaExceeded, exact_use, held_beside, is_due, take};
-use crate::state::charge::{Charge, GpuUse, UseKey};
-use crate::state::index::QueueKey;
-use crate::state::{Job, State};
 
 /// The fixed-point value of a share of 100 %.
 const WHOLE: u64 = 1 << 20;

@@ -10,13 +10,13 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::rules::host_network::{self, NetworkUser};
+use federation_state::rules::{cpu_jobs, network};
+use federation_state::state::{Job, State};
 use specs::id::{JobId, NodeId};
 
 use super::fair_share::FairShareInputs;
 use super::held_nodes::BackfillHold;
-use crate::rules::host_network::{self, NetworkUser};
-use crate::rules::{cpu_jobs, network};
-use crate::state::{Job, State};
 
 /// The nodes on which no other account may begin to use the network.
 pub(crate) struct NetworkHold {

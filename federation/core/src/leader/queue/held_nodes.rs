@@ -4,14 +4,14 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules;
+use federation_state::rules::quota::PlannedUse;
+use federation_state::state::{Gpu, Job, Node, State};
 use specs::id::{GpuClass, JobId, LeaseId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
 use crate::leader::placement::replacements::RankCandidate;
-use crate::rules;
-use crate::rules::quota::PlannedUse;
-use crate::state::{Gpu, Job, Node, State};
 
 /// A claim on nodes for a job while other jobs are being preempted there.
 #[derive(Debug, Clone)]

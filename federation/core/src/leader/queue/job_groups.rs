@@ -14,12 +14,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
+use federation_state::state::index::{QueueEntry, QueueKey};
+use federation_state::state::table::Index;
+use federation_state::state::{Job, State};
 use specs::id::{JobId, Revision};
 use specs::unit::Timestamp;
-
-use crate::state::index::{QueueEntry, QueueKey};
-use crate::state::table::Index;
-use crate::state::{Job, State};
 
 /// The maximum number of queued jobs that one `follow` adds. The controller does nothing else
 /// meanwhile, and its followers start an election after 250 ms. A batch takes a tenth of that.

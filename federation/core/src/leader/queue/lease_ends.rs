@@ -6,14 +6,14 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::rules::fits;
+use federation_state::state::table::Table;
+use federation_state::state::{JobPhase, Lease, State};
 use specs::id::{GpuClass, LeaseId};
 use specs::job::{JobClass, JobSpec};
 use specs::unit::{GpuCount, Millis, Timestamp};
 
 use crate::leader::placement::capacity::Capacity;
-use crate::rules::fits;
-use crate::state::table::Table;
-use crate::state::{JobPhase, Lease, State};
 
 /// The delay that a job sees when it spills: the grant, the orders to the host, and the start.
 pub(crate) const SPILL_DELAY: Millis = Millis(3_000);

@@ -15,6 +15,16 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::preemption::{
+    PreemptionCase, SINCE, StopsUnderWay, VICTIMS_MAX, still_there,
+};
+use federation_state::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};
+use federation_state::rules::elastic::gpus_kept;
+use federation_state::rules::fits;
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::repair::{PreemptionBalance, preempts_equal_priority};
+use federation_state::state::table::Table;
+use federation_state::state::{Job, Lease, State, StopReason};
 use specs::id::{GpuClass, JobId, LeaseId, NodeId};
 use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
@@ -22,17 +32,9 @@ use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use super::displacement::{Displaceable, Group};
 use super::held_nodes::{BackfillHold, PendingPreemption, RepairClaim};
 use super::victims::{PreemptionGoal, VictimSearch, VictimSet};
-use crate::apply::preemption::{PreemptionCase, SINCE, StopsUnderWay, VICTIMS_MAX, still_there};
-use crate::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::pending_jobs::{PendingJobs, Request};
 use crate::leader::placement::sites::Sites;
-use crate::rules::elastic::gpus_kept;
-use crate::rules::fits;
-use crate::rules::quota::PlannedUse;
-use crate::rules::repair::{PreemptionBalance, preempts_equal_priority};
-use crate::state::table::Table;
-use crate::state::{Job, Lease, State, StopReason};
 
 const SEARCH_INTERVAL: Millis = Millis(1_000);
 /// After this time, the reachable nodes have reported their checkpoints to a new leader.

@@ -12,18 +12,17 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::rules::fits::{self, NodeRequests};
+use federation_state::rules::host_network::{self, NetworkUser};
+use federation_state::rules::{self, cpu_jobs, network, recall};
+use federation_state::state::cpu_memory::CpuMemory;
+use federation_state::state::{Lease, Node, State};
 use specs::id::{GpuClass, LeaseId, NodeId};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
 use super::displacement::Displaceable;
 use crate::leader::nodes::checkpoints::CheckpointTimes;
-use crate::rules::fits::{self, NodeRequests};
-use crate::rules::host_network::{self, NetworkUser};
-use crate::rules::recall;
-use crate::rules::{self, cpu_jobs, network};
-use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Lease, Node, State};
 
 /// The cost of a preemption. Fields are compared in order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,19 +2,19 @@
 
 use alloc::vec::Vec;
 
+use federation_state::apply::breaker;
+use federation_state::command::{PartPlan, RequestBurnIns};
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::{self, fits};
+use federation_state::state::State;
 use specs::gpu::ProofNeed;
 use specs::id::GpuIndex;
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
-use crate::apply::breaker;
-use crate::command::{PartPlan, RequestBurnIns};
 use crate::leader::nodes::Nodes;
 use crate::leader::placement::capacity::plan_view::{NodeFilter, PlanView, Pool};
 use crate::leader::queue::preemption::PlanResult;
-use crate::rules::quota::PlannedUse;
-use crate::rules::{self, fits};
-use crate::state::State;
 
 /// Most jobs for which one round requests burn-ins.
 const JOBS_MAX: usize = 4;

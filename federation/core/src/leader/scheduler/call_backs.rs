@@ -17,25 +17,25 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::command::{AttemptKey, CallBackJobs};
+use federation_state::rules::host_network::NetworkUser;
+use federation_state::rules::metering::budgets::spent_budget;
+use federation_state::rules::node_quota::NodeQuota;
+use federation_state::rules::quota::{PlannedUse, never};
+use federation_state::rules::yielding::{SINCE, attained, may_call_back, may_defer};
+use federation_state::state::table::Index;
+use federation_state::state::yielding::YieldReason;
+use federation_state::state::{FileWaitKind, Job, JobPhase, State};
 use specs::id::{Epoch, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::unit::{Instant, Millis, Timestamp};
 
-use crate::command::{AttemptKey, CallBackJobs};
 use crate::leader::placement::capacity::plan_view::{NodeFilter, PlanView};
 use crate::leader::placement::sites::weights;
 use crate::leader::placement::spill::work_patience;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::PendingPreemption;
-use crate::rules::host_network::NetworkUser;
-use crate::rules::metering::budgets::spent_budget;
-use crate::rules::node_quota::NodeQuota;
-use crate::rules::quota::{PlannedUse, never};
-use crate::rules::yielding::{SINCE, attained, may_call_back, may_defer};
-use crate::state::table::Index;
-use crate::state::yielding::YieldReason;
-use crate::state::{FileWaitKind, Job, JobPhase, State};
 
 const SEARCH_INTERVAL: Millis = Millis(1_000);
 /// A proposal that is not in the log after this time is considered lost.

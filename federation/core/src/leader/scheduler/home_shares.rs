@@ -7,20 +7,20 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::apply::effect::Effects;
+use federation_state::apply::lease::vacate;
+use federation_state::apply::peering::reclaim;
+use federation_state::command::SetYieldingHomes;
+use federation_state::rules::lend::weight;
+use federation_state::rules::recall::SINCE;
+use federation_state::state::State;
 use specs::id::{GpuClass, SiteId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::peer::Demand;
 
-use crate::apply::effect::Effects;
-use crate::apply::lease::vacate;
-use crate::apply::peering::reclaim;
-use crate::command::SetYieldingHomes;
 use crate::leader::clock::LeaderClock;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::lend;
-use crate::rules::lend::weight;
-use crate::rules::recall::SINCE;
-use crate::state::State;
 
 const REVIEW_INTERVAL: Millis = Millis(500);
 /// The interval grows by one millisecond for this many guests, because a review visits all of them.

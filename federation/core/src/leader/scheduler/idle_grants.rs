@@ -9,12 +9,11 @@ pub(super) mod for_own_jobs;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
+use federation_state::apply::peering::reclaim::idle;
+use federation_state::command::ReclaimGpus;
+use federation_state::state::State;
 use specs::id::{GpuIndex, NodeId};
 use specs::unit::{Instant, Millis};
-
-use crate::apply::peering::reclaim::idle;
-use crate::command::ReclaimGpus;
-use crate::state::State;
 
 /// The least interval between two scans of the grants.
 const SCAN_INTERVAL: Millis = Millis(200);

@@ -3,6 +3,10 @@
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 
+use federation_state::state::charge::{GpuUse, UseKey};
+use federation_state::state::index::{DrawKey, QueueEntry, QueueKey};
+use federation_state::state::table::{Index, Table};
+use federation_state::state::{BorrowedGrant, BorrowedGrantKey, Node, Peer, Peering, State};
 use specs::id::{AccountId, NodeId, ReservationName, Revision, SiteId};
 use specs::quota::Quota;
 use specs::site::SiteSpec;
@@ -10,10 +14,6 @@ use specs::unit::{GpuCount, Instant, Millis};
 
 use crate::leader::placement::plan::Plan;
 use crate::leader::queue::job_groups::{GroupId, JobGroups};
-use crate::state::charge::{GpuUse, UseKey};
-use crate::state::index::{DrawKey, QueueEntry, QueueKey};
-use crate::state::table::{Index, Table};
-use crate::state::{BorrowedGrant, BorrowedGrantKey, Node, Peer, Peering, State};
 
 /// A plan is repeated after this long even if its inputs are unchanged, because waiting jobs become
 /// eligible for peers with time. That plan also asks peers for the jobs that caused none.

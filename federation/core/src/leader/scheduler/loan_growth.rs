@@ -10,6 +10,12 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::command::{AssignmentPlace, GrowJob};
+use federation_state::rules::elastic::{growth_charge, is_worth_growing, may_grow};
+use federation_state::rules::quota::{self, PlannedUse};
+use federation_state::state::cpu_memory::loan_nodes;
+use federation_state::state::table::Index;
+use federation_state::state::{BorrowedGrantKey, Job, JobPhase, Loan, State};
 use specs::id::{GpuClass, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::job::elastic::ElasticSize;
@@ -17,17 +23,11 @@ use specs::unit::{GpuCount, Instant, Millis};
 use specs::wire::peer::{Demand, ElasticDemand, GuestPhase};
 
 use super::unplaced_jobs::empty_demand;
-use crate::command::{AssignmentPlace, GrowJob};
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::pending_jobs::AvailableSize;
 use crate::leader::placement::sites::Sites;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::preemption::PlanResult;
-use crate::rules::elastic::{growth_charge, is_worth_growing, may_grow};
-use crate::rules::quota::{self, PlannedUse};
-use crate::state::cpu_memory::loan_nodes;
-use crate::state::table::Index;
-use crate::state::{BorrowedGrantKey, Job, JobPhase, Loan, State};
 
 const SEARCH_INTERVAL: Millis = Millis(1_000);
 /// Most jobs that ask for nodes at a time.

@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeSet;
 
+use federation_state::state::State;
 use specs::id::JobId;
 use specs::unit::{Instant, Millis};
 
@@ -11,7 +12,6 @@ use crate::leader::placement::plan::Plan;
 use crate::leader::placement::plan::large_inputs::YieldingJobs;
 use crate::leader::placement::prefetches::PrefetchTarget;
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::state::State;
 
 /// The interval between two plans in which jobs yield. Other jobs look for other GPUs meanwhile.
 const YIELD_INTERVAL: Millis = Millis(2_000);

@@ -9,17 +9,17 @@ mod victims;
 
 use alloc::vec::Vec;
 
+use federation_state::command::Command;
+use federation_state::rules::recall::{SINCE, is_recallable, is_shrinking};
+use federation_state::rules::{fits, host_network};
+use federation_state::state::State;
 use specs::id::JobId;
 use specs::unit::{Instant, Millis};
 
-use crate::command::Command;
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::PendingPreemption;
 use crate::leader::queue::preemption::{CHECKPOINTS_KNOWN_AFTER, PlanResult};
-use crate::rules::recall::{SINCE, is_recallable, is_shrinking};
-use crate::rules::{fits, host_network};
-use crate::state::State;
 use search::{RecallSearch, SearchIndexes};
 
 /// The least interval between two searches.

@@ -15,24 +15,23 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::apply::repair::placed_class;
+use federation_state::rules::elastic::{claimed_nodes, claimed_spec};
+use federation_state::rules::files::inputs::start_files;
+use federation_state::rules::repair::{CLAIMS_MAX, SINCE, can_claim, is_failing, is_shrinking};
+use federation_state::rules::{credentials, quota};
+use federation_state::state::charge::Charge;
+use federation_state::state::table::Table;
+use federation_state::state::{Job, JobPhase, Lease, Node, State};
 use specs::id::{Epoch, JobId, LeaseId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
 
 use self::at_home::SpareSearch;
 pub(super) use self::at_peer::{ending_loans, preempt_loans};
 pub(super) use self::growth_at_home::HomeGrowthPlanner;
-use crate::apply::repair::placed_class;
 use crate::leader::clock::LeaderClock;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::queue::held_nodes::{PendingPreemption, RepairClaim};
-use crate::rules::credentials;
-use crate::rules::elastic::{claimed_nodes, claimed_spec};
-use crate::rules::files::inputs::start_files;
-use crate::rules::quota;
-use crate::rules::repair::{CLAIMS_MAX, SINCE, can_claim, is_failing, is_shrinking};
-use crate::state::charge::Charge;
-use crate::state::table::Table;
-use crate::state::{Job, JobPhase, Lease, Node, State};
 
 /// Without a replacement, a claim outlasts its attempt by the node lease, within these bounds.
 const UNMET_TERM_MIN: Millis = Millis(60_000);

@@ -5,6 +5,12 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::command::{AssignmentPlace, LoanPlan};
+use federation_state::rules::elastic::size_within_quota;
+use federation_state::rules::files::inputs::start_files;
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::{engines, host_network, peer_proofs};
+use federation_state::state::{Job, JobPhase, State};
 use specs::codec::Message;
 use specs::gpu::{BurnInTier, ProofNeed};
 use specs::id::{GpuClass, JobId, SiteId};
@@ -16,7 +22,6 @@ use specs::wire::engine::{DemandedAttempt, PodRequest};
 use specs::wire::peer::{DEMANDED_ATTEMPTS_MAX, Demand, ElasticDemand, RepairDemand};
 use specs::wire::prefetch::LISTED_INPUTS_MAX;
 
-use crate::command::{AssignmentPlace, LoanPlan};
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
@@ -24,11 +29,6 @@ use crate::leader::placement::plan::Plan;
 use crate::leader::placement::sites::Sites;
 use crate::leader::placement::sites::forecast::{WaitHistory, WaitingAges, outlook};
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::elastic::size_within_quota;
-use crate::rules::files::inputs::start_files;
-use crate::rules::quota::PlannedUse;
-use crate::rules::{engines, host_network, peer_proofs};
-use crate::state::{Job, JobPhase, State};
 
 /// Longest description of a pod in a demand, which is sent in every answer to the host.
 const DEMANDED_POD_BYTES_MAX: usize = 1_024;

@@ -3,6 +3,9 @@
 
 use alloc::collections::BTreeSet;
 
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::shapes;
+use federation_state::state::State;
 use specs::id::JobId;
 use specs::job::script_resources::ScriptShape;
 use specs::unit::{Instant, Millis};
@@ -13,9 +16,6 @@ use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::plan::Plan;
 use crate::leader::placement::shapes::{Reshapes, ShapeOption, ShapeProvider, ShapeSearch};
 use crate::leader::placement::sites::Sites;
-use crate::rules::quota::PlannedUse;
-use crate::rules::shapes;
-use crate::state::State;
 
 const REVIEW_INTERVAL: Millis = Millis(1_000);
 /// The length of the first turn. Each further turn is twice as long as the one before.

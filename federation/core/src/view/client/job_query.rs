@@ -5,15 +5,15 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::access::Principal;
+use federation_state::rules::script_numbers::numbered_jobs;
+use federation_state::state::{Job, State};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, Revision};
 use specs::job::script_number::ScriptNumber;
 use specs::unit::{Millis, Timestamp};
 
 use super::job_state;
-use crate::rules::access::Principal;
-use crate::rules::script_numbers::numbered_jobs;
-use crate::state::{Job, State};
 use crate::view::why::messages::span;
 
 /// Maximum number of candidates that an error lists.

@@ -4,6 +4,9 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::quota::refuses;
+use federation_state::state::charge::account_of;
+use federation_state::state::{Job, JobPhase, State};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, GrantId, JobId, Revision, SiteId, UserId};
 use specs::job::JobSpec;
@@ -14,9 +17,6 @@ use specs::wire::client::{GrantView, JobState, LoanView};
 use specs::wire::listing::{JobFilter, StateCount};
 
 use super::job_state;
-use crate::rules::quota::refuses;
-use crate::state::charge::account_of;
-use crate::state::{Job, JobPhase, State};
 
 /// Decodes the specs of jobs, and caches the last one: the jobs of an array share a spec and are
 /// adjacent in a listing.

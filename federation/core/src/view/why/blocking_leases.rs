@@ -6,20 +6,20 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::apply::effect::Effects;
+use federation_state::apply::node;
+use federation_state::command::RecordParts;
+use federation_state::rules::{fits, host_network};
+use federation_state::state::{Lease, Node, State};
 use specs::id::{GpuClass, LeaseId, NodeId};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Outcome};
 
 use super::messages::{list, span};
-use crate::apply::effect::Effects;
-use crate::apply::node;
-use crate::command::RecordParts;
 use crate::leader::placement::feasibility::{
     NodeView, feasible_in_class, feasible_nodes, matching_classes,
 };
-use crate::rules::{fits, host_network};
-use crate::state::{Lease, Node, State};
 
 /// For larger gangs the answer would be too long to read.
 const NODES_MAX: u32 = 64;

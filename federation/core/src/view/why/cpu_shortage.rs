@@ -4,6 +4,9 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 
+use federation_state::rules::cpu_jobs::{CpuJobCapacity, allowance};
+use federation_state::state::cpu_memory::CpuMemory;
+use federation_state::state::{Node, State};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
 
@@ -11,9 +14,6 @@ use super::blocking_leases;
 use super::home_site::Hint;
 use super::messages::{self, Reason};
 use crate::leader::placement::feasibility::{NodeView, feasible_nodes};
-use crate::rules::cpu_jobs::{CpuJobCapacity, allowance};
-use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Node, State};
 
 /// `nodes` are in service, and enough of them have the CPU and memory that the job asks for.
 pub(super) fn why(state: &State, at: Timestamp, spec: &JobSpec, nodes: &[&Node]) -> Hint {

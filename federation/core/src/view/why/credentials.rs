@@ -2,12 +2,12 @@
 
 use alloc::format;
 
+use federation_state::rules::credentials::{self, JobCredential, UnsharedCredential};
+use federation_state::state::{CredentialKey, Job, State};
 use specs::id::SiteId;
 use specs::job::JobSpec;
 
 use super::messages::{Reason, join};
-use crate::rules::credentials::{self, JobCredential, UnsharedCredential};
-use crate::state::{CredentialKey, Job, State};
 
 /// A secret was removed or changed after the job was submitted.
 pub(super) fn unusable(state: &State, job: &Job) -> Option<Reason> {

@@ -4,19 +4,19 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use federation_state::rules::engine_limits::{EngineLimit, LimitUnit};
+use federation_state::rules::engines::{self, KnownEngine, Mismatch, PodObstacle};
+use federation_state::rules::held_gpus::{of_request, on_engine};
+use federation_state::rules::pod_fields;
+use federation_state::rules::quota::PlannedUse;
+use federation_state::state::charge::Charge;
+use federation_state::state::{Job, Node, Peer, State};
 use specs::job::{JobFeature, JobSpec};
 use specs::unit::Instant;
 
 use super::messages::{Reason, span};
 use crate::leader::Leader;
 use crate::leader::engines::candidates;
-use crate::rules::engine_limits::{EngineLimit, LimitUnit};
-use crate::rules::engines::{self, KnownEngine, Mismatch, PodObstacle};
-use crate::rules::held_gpus::{of_request, on_engine};
-use crate::rules::pod_fields;
-use crate::rules::quota::PlannedUse;
-use crate::state::charge::Charge;
-use crate::state::{Job, Node, Peer, State};
 
 /// The reason of a job that needs an object of a namespace, at a site without one.
 pub(super) fn lacks_namespace(state: &State, spec: &JobSpec) -> Option<Reason> {

@@ -2,12 +2,12 @@
 
 use alloc::string::String;
 
+use federation_state::state::Job;
 use specs::id::Epoch;
 use specs::released::first_exit::first_in;
 use specs::wire::agent::{Cause, Outcome};
 use specs::wire::failure::JobFailure;
 
-use crate::state::Job;
 use crate::view::client::{in_words, last_outcome};
 
 /// None if the last attempt that has ended did not fail. The caller adds the standard error.

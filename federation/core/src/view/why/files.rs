@@ -4,6 +4,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use federation_state::rules::files::inputs::{Readiness, readiness, start_files};
+use federation_state::rules::files::notebooks::start_of;
+use federation_state::rules::residency::time_to_bring;
+use federation_state::state::{FileWaitKind, Job, Peer, State};
 use specs::job::files::size_text;
 use specs::job::{JobFeature, JobSpec};
 use specs::released::reason::TIME;
@@ -12,10 +16,6 @@ use specs::wire::client::QueueWhy;
 
 use super::messages::{Reason, list, span};
 use crate::leader::Leader;
-use crate::rules::files::inputs::{Readiness, readiness, start_files};
-use crate::rules::files::notebooks::start_of;
-use crate::rules::residency::time_to_bring;
-use crate::state::{FileWaitKind, Job, Peer, State};
 use crate::view::buckets;
 use crate::view::files::holder_text;
 use crate::view::stores::down_stores;

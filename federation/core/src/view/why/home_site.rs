@@ -8,6 +8,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::effect::Effects;
+use federation_state::apply::{self, job};
+use federation_state::command::{Assignment, AssignmentPlace};
+use federation_state::rules::fits;
+use federation_state::rules::node_quota::NodeQuota;
+use federation_state::rules::quota::{QuotaExceeded, check};
+use federation_state::state::charge::Charge;
+use federation_state::state::{Job, Node, RecordedProof, State};
 use specs::gpu::BurnInTier;
 use specs::id::{GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
@@ -18,9 +26,6 @@ use specs::wire::agent::Cause;
 
 use super::messages::{self, Reason, list, span};
 use super::{blocking_leases, node_shortage, quota};
-use crate::apply::effect::Effects;
-use crate::apply::{self, job};
-use crate::command::{Assignment, AssignmentPlace};
 use crate::leader::placement::capacity::proof_filter::UnprovenGpus;
 use crate::leader::placement::dry_run::HomeBlocker;
 use crate::leader::placement::feasibility::{
@@ -28,11 +33,6 @@ use crate::leader::placement::feasibility::{
 };
 use crate::leader::placement::plan::{Decision, WaitReason};
 use crate::leader::{self, Leader};
-use crate::rules::fits;
-use crate::rules::node_quota::NodeQuota;
-use crate::rules::quota::{QuotaExceeded, check};
-use crate::state::charge::Charge;
-use crate::state::{Job, Node, RecordedProof, State};
 
 /// The maximum number of consecutive hints.
 const HINTS_MAX: usize = 6;

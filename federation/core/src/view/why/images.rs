@@ -4,13 +4,13 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
+use federation_state::rules::fits;
+use federation_state::state::{Node, Peer, State};
 use specs::id::{Incarnation, NodeId};
 use specs::job::{JobFeature, JobSpec};
 
 use super::messages::{Reason, list};
 use crate::leader::Leader;
-use crate::rules::fits;
-use crate::state::{Node, Peer, State};
 
 /// The most reasons that one answer lists.
 const OBSTACLES_MAX: usize = 4;

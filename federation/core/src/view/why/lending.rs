@@ -4,6 +4,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::{fits, recall};
+use federation_state::state::{Job, Lease, Peer, State};
 use specs::id::GpuClass;
 use specs::job::JobSpec;
 use specs::released::reason::TIME;
@@ -13,8 +15,6 @@ use specs::wire::client::QueueWhy;
 
 use super::messages::{Reason, list, span};
 use crate::leader::placement::sites::{PeerStatus, Sites};
-use crate::rules::{fits, recall};
-use crate::state::{Job, Lease, Peer, State};
 use crate::view::lending::recall_view;
 
 /// The guests that leave for the job, and its latest start.

@@ -6,6 +6,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::peering::reclaim;
+use federation_state::rules::fits;
+use federation_state::rules::health::Availability;
+use federation_state::state::{Node, State};
 use specs::id::{GpuClass, Incarnation, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
@@ -13,13 +17,9 @@ use specs::unit::Timestamp;
 use super::home_site::Hint;
 use super::messages::{self, Reason};
 use super::{blocking_leases, cpu_shortage};
-use crate::apply::peering::reclaim;
 use crate::leader::placement::feasibility::{
     NodeView, UnmetRule, feasible_in_class, feasible_nodes, matching_classes, registered_nodes,
 };
-use crate::rules::fits;
-use crate::rules::health::Availability;
-use crate::state::{Node, State};
 
 /// The maximum number of out-of-service nodes that a message names.
 const NAMED_MAX: usize = 8;

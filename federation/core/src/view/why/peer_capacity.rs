@@ -4,13 +4,13 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::rules::capacity::{could_carry, may_have_attributes};
+use federation_state::rules::fits;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::wire::peer::ClassCapacity;
 
 use super::messages::{self, Reason, cores};
 use crate::leader::placement::sites::PeerStatus;
-use crate::rules::capacity::{could_carry, may_have_attributes};
-use crate::rules::fits;
 
 /// The first requirement of the job that the reported capacity does not meet.
 pub(super) fn why(capacity: &[ClassCapacity], spec: &JobSpec) -> Reason {

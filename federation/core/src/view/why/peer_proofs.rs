@@ -2,14 +2,14 @@
 
 use alloc::format;
 
+use federation_state::rules::{fits, peer_proofs};
+use federation_state::state::{Peer, State};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
 use specs::wire::peer::ClassCapacity;
 
 use super::messages::{Reason, proof};
 use crate::leader::placement::capacity::proof_filter::UnprovenGpus;
-use crate::rules::{fits, peer_proofs};
-use crate::state::{Peer, State};
 
 /// None if proofs are not the reason.
 pub(super) fn why(

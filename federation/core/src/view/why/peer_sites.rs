@@ -8,6 +8,10 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::rules::host_network;
+use federation_state::rules::quota::{PlannedUse, QuotaExceeded, check};
+use federation_state::state::charge::Charge;
+use federation_state::state::{Job, Peer, State};
 use specs::id::GpuClass;
 use specs::job::JobSpec;
 use specs::site::PeeringStage;
@@ -21,10 +25,6 @@ use crate::leader::placement::plan::home_site::could_run_at_home;
 use crate::leader::placement::plan::peer_sites::SpillTimer;
 use crate::leader::placement::sites::forecast::{nodes_with, wait_for};
 use crate::leader::placement::sites::{PeerStatus, SiteCandidate};
-use crate::rules::host_network;
-use crate::rules::quota::{PlannedUse, QuotaExceeded, check};
-use crate::state::charge::Charge;
-use crate::state::{Job, Peer, State};
 
 /// One answer per peer.
 pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {

@@ -3,13 +3,13 @@
 use alloc::format;
 use alloc::vec::Vec;
 
+use federation_state::rules::{fits, residency};
+use federation_state::state::{Peer, State};
 use specs::id::{Country, SiteId};
 use specs::job::JobSpec;
 use specs::version::ClusterVersion;
 
 use super::messages::{Reason, join};
-use crate::rules::{fits, residency};
-use crate::state::{Peer, State};
 
 /// The placement or residency policy that excludes the site, if any.
 pub(super) fn forbids_site(

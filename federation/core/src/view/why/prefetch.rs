@@ -3,6 +3,7 @@
 use alloc::format;
 use alloc::string::String;
 
+use federation_state::state::{Job, State};
 use specs::id::SiteId;
 use specs::job::files::size_text;
 use specs::released::reason::TIME;
@@ -12,7 +13,6 @@ use specs::wire::client::QueueWhy;
 use super::messages::{Reason, list, span};
 use crate::leader::Leader;
 use crate::leader::placement::prefetches::JobPrefetch;
-use crate::state::{Job, State};
 
 /// The reason of a job that has found GPUs at a peer, or else at this site.
 pub(super) fn wait(

@@ -4,6 +4,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::apply::preemption::{PREEMPTIONS_MAX, still_there};
+use federation_state::rules::node_quota::binding_limit;
+use federation_state::state::{Job, JobPhase, State};
 use specs::job::JobSpec;
 use specs::released::reason::TIME;
 use specs::unit::{Millis, Timestamp};
@@ -11,12 +14,9 @@ use specs::wire::client::{JobState, QueueWhy};
 
 use super::messages::{Reason, join, span};
 use super::{quota, silent_hosts};
-use crate::apply::preemption::{PREEMPTIONS_MAX, still_there};
 use crate::leader::Leader;
 use crate::leader::queue::backfill::{Backfill, latest_start};
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::node_quota::binding_limit;
-use crate::state::{Job, JobPhase, State};
 use crate::view::{self, deadline, next_step};
 
 /// Empty for a job that has ended, or runs at its full size. Held nodes are as of the last plan.

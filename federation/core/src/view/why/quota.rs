@@ -3,11 +3,11 @@
 use alloc::format;
 use alloc::string::{String, ToString};
 
+use federation_state::rules::quota::QuotaExceeded;
+use federation_state::state::State;
 use specs::job::JobSpec;
 
 use super::messages::Reason;
-use crate::rules::quota::QuotaExceeded;
-use crate::state::State;
 
 /// Like [`describe`], labelled as a quota for the line of a site.
 pub(super) fn for_site(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> Reason {

@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use federation_state::state::{Job, JobPhase, State};
 use specs::id::LeaseId;
 use specs::job::OnPartition;
 use specs::released::reason::TIME;
@@ -14,7 +15,6 @@ use specs::wire::failure::SilentNode;
 
 use super::messages::{Reason, span};
 use crate::leader::Leader;
-use crate::state::{Job, JobPhase, State};
 use crate::view::outage::network_finding;
 
 /// A shorter time without progress is not mentioned.

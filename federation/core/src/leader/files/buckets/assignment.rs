@@ -4,15 +4,15 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::command::BucketAssignment;
+use federation_state::rules::buckets::tries::is_due;
+use federation_state::rules::files::parts::folder_of;
+use federation_state::state::{BucketTask, State};
 use specs::id::{AccountId, StoreId};
 use specs::unit::Timestamp;
 use specs::wire::bucket::{BucketStatus, BucketTaskId};
 
-use crate::command::BucketAssignment;
 use crate::leader::files::stores::TrackedStores;
-use crate::rules::buckets::tries::is_due;
-use crate::rules::files::parts::folder_of;
-use crate::state::{BucketTask, State};
 
 /// Any task starts while the store runs fewer tries than this.
 const COMMON_SLOTS: usize = 4;

@@ -8,6 +8,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use federation_state::command::{Command, UpdateBucketTasks};
+use federation_state::rules::buckets::endpoints::resolve_task;
+use federation_state::rules::buckets::tries::{is_orphaned, source_problem};
+use federation_state::rules::files::inputs::results_at;
+use federation_state::rules::files::space::UPLOAD_KEPT;
+use federation_state::state::{BucketTask, State};
 use specs::id::StoreId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::bucket::{
@@ -18,13 +24,7 @@ use specs::wire::store::StoreReport;
 
 pub(crate) use self::assignment::able_stores;
 use super::stores::TrackedStores;
-use crate::command::{Command, UpdateBucketTasks};
 use crate::leader::clock::LeaderClock;
-use crate::rules::buckets::endpoints::resolve_task;
-use crate::rules::buckets::tries::{is_orphaned, source_problem};
-use crate::rules::files::inputs::results_at;
-use crate::rules::files::space::UPLOAD_KEPT;
-use crate::state::{BucketTask, State};
 
 /// A try moves to another store after this long. A store without orders stops its exports sooner.
 const STORE_SILENCE_MAX: Millis = Millis(30_000);

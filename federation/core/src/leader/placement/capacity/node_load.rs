@@ -2,17 +2,17 @@
 
 use alloc::vec::Vec;
 
+use federation_state::rules::cpu_jobs::{self, CpuJobCapacity};
+use federation_state::rules::fits;
+use federation_state::rules::host_network::{self, NetworkUser};
+use federation_state::state::cpu_memory::CpuMemory;
+use federation_state::state::{Node, State};
 use specs::id::{AccountId, GpuClass};
 
 use super::fit_gpus;
 use crate::leader::placement::capacity_index::{
     Busy, CapacityIndex, GpuMask, NodeIndex, Restriction,
 };
-use crate::rules::cpu_jobs::{self, CpuJobCapacity};
-use crate::rules::fits;
-use crate::rules::host_network::{self, NetworkUser};
-use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Node, State};
 
 /// The allocations and the restriction of one index entry.
 pub(super) struct NodeLoad {

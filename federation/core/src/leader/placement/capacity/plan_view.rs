@@ -11,6 +11,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Deref;
 
+use federation_state::command::PartPlan;
+use federation_state::rules::host_network::NetworkUser;
+use federation_state::state::State;
 use specs::id::{GpuClass, NodeId, ReservationName};
 use specs::job::JobSpec;
 use specs::unit::Timestamp;
@@ -18,15 +21,12 @@ use specs::unit::Timestamp;
 use super::node_load::NodeLoad;
 use super::proof_filter::ProofFilter;
 use super::{Capacity, place};
-use crate::command::PartPlan;
 use crate::leader::placement::capacity_index::{
     Ask, CapacityIndex, Fill, NodeIndex, NodeLimit, Placement, TakenPart,
 };
 use crate::leader::placement::grant_slots::Gang;
 use crate::leader::placement::interner;
 use crate::leader::placement::node_caches::{NodeLimits, PreferredNodes};
-use crate::rules::host_network::NetworkUser;
-use crate::state::State;
 
 /// A plan's view of the capacity. Dropping it restores the capacity.
 #[derive(Debug)]

@@ -7,14 +7,14 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::rules::{self, fits};
+use federation_state::state::Node;
 use specs::gpu::ProofNeed;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::unit::Timestamp;
 
 use super::{Capacity, fit_gpus};
 use crate::leader::placement::capacity_index::{GpuMask, NodeIndex, TakenPart};
-use crate::rules::{self, fits};
-use crate::state::Node;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct ProofFilter {

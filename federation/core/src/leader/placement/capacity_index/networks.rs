@@ -5,10 +5,11 @@
 
 use alloc::vec::Vec;
 
+use federation_state::rules::host_network::NetworkUser;
+
 use super::CapacityIndex;
 use super::bitset::at;
 use super::types::{Ask, NodeIndex, Placement};
-use crate::rules::host_network::NetworkUser;
 
 /// The hash of a network's user, in 24 bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,13 +7,13 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::state::cpu_memory::CpuMemory;
 use specs::id::AccountId;
 
 use super::bitset::{NodeSet, at};
 use super::choose::ChosenNode;
 use super::types::{Ask, GpuAsk, NodeIndex};
 use super::{CapacityIndex, GPU_MILLI};
-use crate::state::cpu_memory::CpuMemory;
 
 /// The rules of one node; none by default.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

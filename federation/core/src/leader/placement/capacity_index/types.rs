@@ -2,10 +2,10 @@
 
 use alloc::vec::Vec;
 
+use federation_state::rules::host_network::NetworkUser;
 use specs::id::AccountId;
 
 use super::bitset::number;
-use crate::rules::host_network::NetworkUser;
 
 /// The maximum number of shapes that one decision examines. If a class has more distinct shapes, a
 /// decision may fail although one of the last shapes would fit.

@@ -4,6 +4,11 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::rules::host_network::{self, NetworkUser};
+use federation_state::rules::lend::count;
+use federation_state::rules::{fits, proofs, recall, resources};
+use federation_state::state::cpu_memory::CpuMemory;
+use federation_state::state::{Node, State, index};
 use specs::id::{GpuClass, NodeId, SiteId};
 use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Timestamp};
@@ -11,11 +16,6 @@ use specs::wire::peer::{Demand, ElasticDemand, RepairDemand};
 
 use crate::leader::placement::capacity::plan_view::PlanView;
 use crate::leader::placement::replacements::{RankCandidate, fill};
-use crate::rules::host_network::{self, NetworkUser};
-use crate::rules::lend::count;
-use crate::rules::{fits, proofs, recall, resources};
-use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Node, State, index};
 
 /// The nodes that repairs of these demands already have.
 pub(crate) fn kept_nodes(demands: &[Demand]) -> impl Iterator<Item = &NodeId> {

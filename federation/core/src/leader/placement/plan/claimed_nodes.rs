@@ -2,18 +2,18 @@
 
 use alloc::vec::Vec;
 
+use federation_state::command::PartPlan;
+use federation_state::rules::elastic::growth_charge;
+use federation_state::rules::held_gpus;
+use federation_state::state::Job;
+use federation_state::state::charge::Charge;
 use specs::id::{GpuClass, JobId};
 
 use super::Planner;
-use crate::command::PartPlan;
 use crate::leader::placement::capacity::plan_view::AskKey;
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::replacements::keep_ranks;
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::elastic::growth_charge;
-use crate::rules::held_gpus;
-use crate::state::Job;
-use crate::state::charge::Charge;
 
 impl Planner<'_, '_> {
     /// Allocates GPUs at the home site, without a quota check. A job can use its own claim, and the

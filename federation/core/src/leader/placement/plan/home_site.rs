@@ -2,21 +2,21 @@
 
 use alloc::vec::Vec;
 
+use federation_state::command::PartPlan;
+use federation_state::rules::node_quota::{NodeQuota, largest_node};
+use federation_state::rules::quota::{QuotaExceeded, counts_reservations};
+use federation_state::rules::{self, cpu_jobs, fits};
+use federation_state::state::charge::Charge;
+use federation_state::state::{Job, State};
 use specs::id::{GpuClass, JobId, NodeId, ReservationName};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
 use super::Planner;
-use crate::command::PartPlan;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::{AskKey, NodeFilter, PlanView, Pool};
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::rules::node_quota::{NodeQuota, largest_node};
-use crate::rules::quota::{QuotaExceeded, counts_reservations};
-use crate::rules::{self, cpu_jobs, fits};
-use crate::state::charge::Charge;
-use crate::state::{Job, State};
 
 /// How long a job whose pull has failed waits for another node or for a grant, beyond the time
 /// after which it may spill.

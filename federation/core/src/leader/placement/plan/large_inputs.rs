@@ -3,19 +3,19 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::command::{AssignmentPlace, PartPlan};
+use federation_state::state::Job;
+use federation_state::state::index::QueueKey;
 use specs::id::{GpuClass, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 
 use super::{Plan, Planner};
-use crate::command::{AssignmentPlace, PartPlan};
 use crate::leader::placement::capacity::plan_view::AskKey;
 use crate::leader::placement::interner;
 use crate::leader::placement::node_caches::PreferredNodes;
 use crate::leader::placement::pending_jobs::{LOOKED_AT_MAX, Request};
 use crate::leader::placement::prefetches::{PrefetchTarget, Prefetches};
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::state::Job;
-use crate::state::index::QueueKey;
 
 /// Further jobs do not wait for their inputs, so that a plan still reaches the jobs behind them.
 const WAITING_MAX: usize = LOOKED_AT_MAX / 2;

@@ -1,10 +1,11 @@
 //! Starts a batch script on free nodes of its home that need another shape than it has.
 
+use federation_state::command::{AssignmentPlace, LeasePlan};
+use federation_state::rules::quota::on_node;
+use federation_state::rules::{held_gpus, shapes};
+
 use super::{Decision, Planner};
-use crate::command::{AssignmentPlace, LeasePlan};
 use crate::leader::placement::pending_jobs::Request;
-use crate::rules::quota::on_node;
-use crate::rules::{held_gpus, shapes};
 
 impl Planner<'_, '_> {
     pub(super) fn place_with_other_shape(&mut self, request: Request<'_>) -> Option<Decision> {

@@ -5,6 +5,11 @@ mod sizes;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
+use federation_state::command::LoanPlan;
+use federation_state::rules::node_quota::NodeQuota;
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::{engines, fits};
+use federation_state::state::{Job, State};
 use specs::id::{GpuClass, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
@@ -12,7 +17,6 @@ use specs::wire::engine::attempt_attribute;
 
 use super::home_site::could_run_at_home;
 use super::large_inputs::InputRules;
-use crate::command::LoanPlan;
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::AskKey;
@@ -23,10 +27,6 @@ use crate::leader::placement::sites::{
 use crate::leader::queue::backfill::PATIENCE;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::lease_ends::{FreeSoon, SPILL_DELAY};
-use crate::rules::node_quota::NodeQuota;
-use crate::rules::quota::PlannedUse;
-use crate::rules::{engines, fits};
-use crate::state::{Job, State};
 
 /// A job is about to start if a peer has room and its [`SpillTimer`] is this close to expiry.
 const STARTS_SOON: Millis = Millis(5_000);

@@ -3,10 +3,10 @@
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
 
+use federation_state::command::PartPlan;
 use specs::id::{GpuClass, NodeId};
 
 use super::Planner;
-use crate::command::PartPlan;
 use crate::leader::placement::capacity::plan_view::AskKey;
 use crate::leader::placement::pending_jobs::Request;
 

@@ -3,13 +3,12 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use federation_state::rules::fits;
+use federation_state::state::{Grant, State};
 use specs::id::GpuClass;
 use specs::job::JobSpec;
 use specs::signals::{ClassForecast, FreeNodes, WaitForecast};
 use specs::unit::{GpuCount, Millis};
-
-use crate::rules::fits;
-use crate::state::{Grant, State};
 
 /// The number of recent starts that are stored per class and size.
 const STARTS_MAX: usize = 64;

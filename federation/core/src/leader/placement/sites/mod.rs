@@ -29,6 +29,9 @@ use alloc::vec::Vec;
 use core::cell::{OnceCell, RefCell};
 use core::cmp::Reverse;
 
+use federation_state::rules::capacity::could_hold;
+use federation_state::rules::{credentials, engines, fits, peer_proofs, recall, residency};
+use federation_state::state::{Job, Peer, State};
 use specs::fault::Fault;
 use specs::id::{DataName, Epoch, GpuClass, JobId, SiteId};
 use specs::job::JobSpec;
@@ -44,9 +47,6 @@ use specs::wire::peer::{ClassCapacity, LendOffer, LendingPause};
 use super::file_locations::{FileLocations, data_folders};
 use super::pending_jobs::PendingJob;
 use super::spill::work_patience;
-use crate::rules::capacity::could_hold;
-use crate::rules::{credentials, engines, fits, peer_proofs, recall, residency};
-use crate::state::{Job, Peer, State};
 use cost::{AgedSignals, SiteRates};
 
 /// The assumed run time of a job without a time limit or history.

@@ -6,17 +6,17 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
+use federation_state::rules::cpu_jobs::{self, CpuJobCapacity};
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::{self, fits, host_network};
+use federation_state::state::cpu_memory::CpuMemory;
+use federation_state::state::{Gpu, Job, Lease, Node, State};
 use specs::id::{GpuClass, JobId, LeaseId, NodeId};
 use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::Timestamp;
 
 use crate::leader::queue::held_nodes::{BackfillHold, RepairClaim};
 use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
-use crate::rules::cpu_jobs::{self, CpuJobCapacity};
-use crate::rules::quota::PlannedUse;
-use crate::rules::{self, fits, host_network};
-use crate::state::cpu_memory::CpuMemory;
-use crate::state::{Gpu, Job, Lease, Node, State};
 
 /// The node's hall, and its hall, rack or domain; none if the job does not require colocation.
 type NodePlace = Option<(String, String)>;

@@ -3,6 +3,10 @@
 
 use alloc::string::String;
 
+use federation_state::apply::apply;
+use federation_state::command::{AdmitJobs, Command, FoundSite};
+use federation_state::state::retry::RetryState;
+use federation_state::state::{Gpu, Lease, Node, RecordedProof};
 use proptest::prelude::*;
 use specs::gpu::{BurnInTier, GpuInfo, ProofNeed};
 use specs::id::{Epoch, GpuIndex, Incarnation, LeaseId, Revision, SiteId};
@@ -10,10 +14,6 @@ use specs::site::{SiteSpec, Terms};
 use specs::unit::GpuCount;
 
 use super::*;
-use crate::apply::apply;
-use crate::command::{AdmitJobs, Command, FoundSite};
-use crate::state::retry::RetryState;
-use crate::state::{Gpu, Lease, Node, RecordedProof};
 use specs::id::NodeId;
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;

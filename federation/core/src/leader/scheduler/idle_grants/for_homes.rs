@@ -4,20 +4,20 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::apply::effect::Effects;
+use federation_state::apply::peering::reclaim::{SINCE, idle, reclaim};
+use federation_state::command::ReclaimGpus;
+use federation_state::rules::host_network::{self, NetworkUser};
+use federation_state::state::State;
 use specs::id::{GpuClass, GpuIndex, GrantId, NodeId, SiteId};
 use specs::unit::{Instant, Millis};
 use specs::wire::peer::Demand;
 
 use super::{NeededGpus, SCAN_INTERVAL, is_due, reclaim_command};
-use crate::apply::effect::Effects;
-use crate::apply::peering::reclaim::{SINCE, idle, reclaim};
-use crate::command::ReclaimGpus;
 use crate::leader::clock::LeaderClock;
 use crate::leader::peers::Peers;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::lend;
-use crate::rules::host_network::{self, NetworkUser};
-use crate::state::State;
 
 /// How long a home may leave a GPU idle that another could use. The gap between two of its jobs is
 /// a few round trips.

@@ -4,14 +4,19 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::apply;
+use federation_state::apply::peering::reclaim::{SINCE, without_idle};
+use federation_state::command::{Assignment, AssignmentPlace, PartPlan, ReclaimGpus};
+use federation_state::rules::held_gpus::of_parts;
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::{fits, host_network};
+use federation_state::state::State;
+use federation_state::state::table::Table;
 use specs::id::{GpuClass, GpuIndex, JobId, LeaseId, NodeId};
 use specs::job::JobSpec;
 use specs::unit::{Instant, Millis};
 
 use super::{NeededGpus, SCAN_INTERVAL, is_due, reclaim_command};
-use crate::apply;
-use crate::apply::peering::reclaim::{SINCE, without_idle};
-use crate::command::{Assignment, AssignmentPlace, PartPlan, ReclaimGpus};
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::{NodeFilter, PlanView, Pool};
 use crate::leader::placement::pending_jobs::{PendingJob, Request};
@@ -20,11 +25,6 @@ use crate::leader::placement::plan::home_site::hold_nodes;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_networks;
 use crate::leader::queue::preemption::PlanResult;
-use crate::rules::held_gpus::of_parts;
-use crate::rules::quota::PlannedUse;
-use crate::rules::{fits, host_network};
-use crate::state::State;
-use crate::state::table::Table;
 
 /// Most waiting jobs that one scan considers.
 const JOBS_MAX: usize = 64;

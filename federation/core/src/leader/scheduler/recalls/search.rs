@@ -3,17 +3,22 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use federation_state::apply::effect::Effects;
+use federation_state::apply::lease::{commit_plan, start_here, vacate, vacate_node};
+use federation_state::apply::peering::{recall, reclaim};
+use federation_state::apply::preemption::{PreemptionCase, StopsUnderWay, still_there};
+use federation_state::command::{
+    Command, CommitPlan, GrantPart, LeasePlan, PartPlan, RecallGuests, ReclaimGpus,
+};
+use federation_state::rules::quota::PlannedUse;
+use federation_state::rules::recall::{
+    class_of, ends_by, is_shrinking, kept_without, lost_work, remaining_nodes, spare_nodes,
+};
+use federation_state::state::{Lease, Recall, RecallReason, State};
 use specs::id::{GpuClass, JobId, LeaseId, NodeId};
 use specs::unit::{Millis, Timestamp};
 
 use super::victims::{self, GuestSet, RecallCandidate};
-use crate::apply::effect::Effects;
-use crate::apply::lease::{commit_plan, start_here, vacate, vacate_node};
-use crate::apply::peering::{recall, reclaim};
-use crate::apply::preemption::{PreemptionCase, StopsUnderWay, still_there};
-use crate::command::{
-    Command, CommitPlan, GrantPart, LeasePlan, PartPlan, RecallGuests, ReclaimGpus,
-};
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::{AskKey, NodeFilter};
 use crate::leader::placement::pending_jobs::Request;
@@ -21,11 +26,6 @@ use crate::leader::placement::plan::Planner;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::PendingPreemption;
 use crate::leader::queue::preemption::{PlanResult, supports_preemption};
-use crate::rules::quota::PlannedUse;
-use crate::rules::recall::{
-    class_of, ends_by, is_shrinking, kept_without, lost_work, remaining_nodes, spare_nodes,
-};
-use crate::state::{Lease, Recall, RecallReason, State};
 
 /// Most jobs of one search for which victims are chosen.
 const CHOICES_MAX: usize = 64;
@@ -562,6 +562,6 @@ fn place(
     let parts = capacity.take_unproven(&pending.spec, filter, inputs.at)?;
     let mut gpus =
         parts.iter().filter_map(|part| view.nodes.get(&part.node)).flat_map(|it| &it.gpus);
-    let class = crate::apply::quota::class_of(view, &parts)?;
+    let class = federation_state::apply::quota::class_of(view, &parts)?;
     gpus.any(|gpu| gpu.proven.is_some()).then(|| Place { class, parts: parts.clone() })
 }

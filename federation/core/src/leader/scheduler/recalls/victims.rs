@@ -4,11 +4,10 @@ use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use federation_state::rules::fits;
+use federation_state::state::{Lease, Node, State};
 use specs::id::NodeId;
 use specs::job::JobSpec;
-
-use crate::rules::fits;
-use crate::state::{Lease, Node, State};
 
 /// A guest that may be recalled.
 #[derive(Debug, Clone, Copy)]

@@ -3,6 +3,9 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use federation_state::rules::lend::count;
+use federation_state::rules::reservation;
+use federation_state::state::{Job, Node, State};
 use specs::id::{AccountId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
 
@@ -10,9 +13,6 @@ use super::ClaimRound;
 use crate::leader::placement::replacements::{RankCandidate, fill};
 use crate::leader::queue::backfill::node_scan::{NodeScan, UntestedGpus};
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::lend::count;
-use crate::rules::reservation;
-use crate::state::{Job, Node, State};
 
 /// The interval between two scans of all nodes, while the same ranks need a replacement.
 const SCAN_INTERVAL: Millis = Millis(2_000);

@@ -5,22 +5,22 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use federation_state::apply::preemption::{PreemptionCase, VICTIMS_MAX};
+use federation_state::command::{AttemptKey, PreemptJobs};
+use federation_state::rules::recall::lost_gpu_millis;
+use federation_state::rules::repair::{PreemptionBalance, remaining_run};
+use federation_state::state::cpu_memory::{CpuMemory, loan_nodes};
+use federation_state::state::{Job, JobPhase, State};
 use specs::id::{JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::{GpuCount, Millis, Timestamp};
 
 use super::ClaimRound;
-use crate::apply::preemption::{PreemptionCase, VICTIMS_MAX};
-use crate::command::{AttemptKey, PreemptJobs};
 use crate::leader::peers::Peers;
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::replacements::{RankCandidate, fill};
 use crate::leader::placement::sites::{GRANT_AWAITED, Sites};
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::recall::lost_gpu_millis;
-use crate::rules::repair::{PreemptionBalance, remaining_run};
-use crate::state::cpu_memory::{CpuMemory, loan_nodes};
-use crate::state::{Job, JobPhase, State};
 
 /// Another job of this site on a granted node.
 #[derive(Clone)]

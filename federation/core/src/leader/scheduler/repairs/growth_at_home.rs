@@ -10,13 +10,19 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::command::{AssignmentPlace, GrowJob};
+use federation_state::rules::elastic::{growth_charge, is_worth_growing, may_grow};
+use federation_state::rules::held_gpus::of_growth;
+use federation_state::rules::repair::CLAIMS_MAX;
+use federation_state::rules::{fits, quota, reservation};
+use federation_state::state::table::Table;
+use federation_state::state::{Job, Lease, Node, State};
 use specs::id::{LeaseId, NodeId};
 use specs::job::JobSpec;
 use specs::unit::{Instant, Millis, Timestamp};
 
 use super::at_home::{NodeCheck, have_same_reservations};
 use super::initial_claim;
-use crate::command::{AssignmentPlace, GrowJob};
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::{PlanView, Pool};
 use crate::leader::placement::pending_jobs::ask;
@@ -25,12 +31,6 @@ use crate::leader::queue::backfill::node_scan::UntestedGpus;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::leader::queue::preemption::{CHECKPOINTS_KNOWN_AFTER, PlanResult};
-use crate::rules::elastic::{growth_charge, is_worth_growing, may_grow};
-use crate::rules::held_gpus::of_growth;
-use crate::rules::repair::CLAIMS_MAX;
-use crate::rules::{fits, quota, reservation};
-use crate::state::table::Table;
-use crate::state::{Job, Lease, Node, State};
 
 const SEARCH_INTERVAL: Millis = Millis(2_000);
 /// Most jobs for which one search walks the free nodes. The next search continues with the others.

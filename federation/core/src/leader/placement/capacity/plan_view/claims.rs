@@ -4,16 +4,16 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use federation_state::command::PartPlan;
+use federation_state::rules::cpu_jobs;
+use federation_state::rules::host_network::NetworkUser;
+use federation_state::state::State;
 use specs::id::{GpuClass, NodeId};
 use specs::job::JobSpec;
 
 use super::{JoinedNetworks, PlanView, Pool};
-use crate::command::PartPlan;
 use crate::leader::placement::capacity_index::{CapacityIndex, NodeIndex, Placement, TakenPart};
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::cpu_jobs;
-use crate::rules::host_network::NetworkUser;
-use crate::state::State;
 
 /// A node's entry in the index of its pool.
 #[derive(Debug, Clone)]

@@ -1,18 +1,18 @@
 //! The size at which an elastic job starts at a peer, and how long it waits for a larger one.
 
+use federation_state::command::LoanPlan;
+use federation_state::rules::elastic::size_within_quota;
+use federation_state::rules::quota::PlannedUse;
+use federation_state::state::Job;
+use federation_state::state::yielding::YieldReason;
 use specs::id::GpuClass;
 use specs::unit::Millis;
 
 use super::{PeerDecision, PeerPlanner, STARTS_SOON, SpillTimer};
-use crate::command::LoanPlan;
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::pending_jobs::{AvailableSize, Request};
 use crate::leader::placement::sites::{GRANT_AWAITED, SiteCandidate, SiteScores};
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::elastic::size_within_quota;
-use crate::rules::quota::PlannedUse;
-use crate::state::Job;
-use crate::state::yielding::YieldReason;
 
 /// How long a job that could start waits for the larger size that a peer's report promises.
 const OFFER_AWAITED: Millis = Millis(10_000);

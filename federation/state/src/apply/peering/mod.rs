@@ -1,0 +1,10 @@
+//! Commands between sites: a home's side and a host's side of grants and loans.
+
+pub(crate) mod home;
+pub mod host;
+pub(crate) mod keys;
+pub(crate) mod lend_rules;
+pub(crate) mod proofs;
+pub mod recall;
+pub mod reclaim;
+pub mod stages;

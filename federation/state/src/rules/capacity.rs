@@ -1,0 +1,42 @@
+//! Tests whether a job could fit the capacity that a site reports.
+
+use alloc::string::String;
+
+use specs::job::JobSpec;
+use specs::wire::peer::ClassCapacity;
+
+use super::fits;
+
+/// True if the gang could ever fit into this capacity, judging by the summary.
+pub fn could_hold(capacity: &ClassCapacity, spec: &JobSpec) -> bool {
+    fits::class_will_do(spec, &capacity.class)
+        && may_have_attributes(capacity, &spec.needs)
+        && capacity.node_gpus_max >= spec.gpus_per_node
+        && capacity.total >= spec.gpus()
+        && could_carry(capacity, spec)
+}
+
+/// True if nodes with GPUs of that class may have the attributes, judging by their site's report.
+pub fn may_have_attributes(capacity: &ClassCapacity, needs: &specs::job::NodeRequirements) -> bool {
+    !capacity.reports_attributes
+        || needs
+            .attributes
+            .iter()
+            .all(|(name, value)| capacity.attributes.binary_search(&attribute(name, value)).is_ok())
+}
+
+/// True if granted GPUs of that class could meet the job's requests for CPU, memory and exclusive
+/// nodes.
+pub fn could_carry(capacity: &ClassCapacity, spec: &JobSpec) -> bool {
+    let gpus = spec.gpus_per_node.0;
+    let largest = capacity.node_gpus_max;
+    let are_alike = capacity.total == largest.times(capacity.nodes);
+    capacity.gpu_cpu_milli.saturating_mul(gpus) >= spec.needs.cpu_milli
+        && capacity.gpu_memory_mib.saturating_mul(gpus) >= spec.needs.memory_mib
+        && !(spec.needs.exclusive && are_alike && largest != spec.gpus_per_node)
+}
+
+/// An attribute in the form in which sites report it.
+pub fn attribute(name: &str, value: &str) -> String {
+    alloc::format!("{name}={value}")
+}

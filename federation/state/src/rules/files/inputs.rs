@@ -1,0 +1,269 @@
+//! The files that an attempt starts with, and the restrictions that a job inherits from them.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::fault::{Fault, FaultCode};
+use specs::id::{AccountId, JobId};
+use specs::job::data_sets::DataMount;
+use specs::job::files::{FileSpec, Folder, JobInput, is_within};
+use specs::job::packed::PackedSpec;
+use specs::job::{JobSpec, PlacementSpec, checkpoint_logs};
+use specs::wire::client::ResultState;
+use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
+
+use super::copies::loss_notice;
+use super::parts::{folder_of, result_state};
+use super::{earlier_outputs, imports, mounts, notebooks};
+use crate::rules::residency;
+use crate::state::{Job, JobFiles, State, StoredPart};
+
+/// Whether the inputs of a job are at its home.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Readiness {
+    Ready,
+    /// The results of this job, or the last save of its notebook, have not arrived yet.
+    Awaits(JobId),
+    /// An import from a bucket has not ended.
+    Importing,
+    /// Why they will never be there.
+    Missing(String),
+}
+
+pub fn readiness(state: &State, job: &Job) -> Readiness {
+    let Some(files) = job.spec.files() else { return Readiness::Ready };
+    if let Err(fault) = mounts::check(state, &files, &job.account()) {
+        return Readiness::Missing(fault.message);
+    }
+    if let Some(earlier) = notebooks::awaited_by(state, job.id) {
+        return Readiness::Awaits(earlier);
+    }
+    let mut found = stored_readiness(state, &files);
+    for (_, import) in state.bucket_tasks_of(job.order, None) {
+        if let Some(problem) = imports::problem(state, import) {
+            return Readiness::Missing(problem);
+        }
+        if import.state.is_open() && found == Readiness::Ready {
+            found = Readiness::Importing;
+        }
+    }
+    found
+}
+
+/// The readiness of uploads and of the results of other jobs.
+fn stored_readiness(state: &State, files: &FileSpec) -> Readiness {
+    for upload in &files.uploads {
+        if upload.folder.as_ref().is_none_or(|folder| !state.folders.contains(&folder.id)) {
+            return Readiness::Missing(format!("the upload of `{}` is gone", upload.from));
+        }
+    }
+    let mut found = Readiness::Ready;
+    for source in files.source_jobs() {
+        let problem = match result_state(state, source) {
+            ResultState::AtHome => continue,
+            ResultState::Expected | ResultState::InTransit | ResultState::WaitsForSpace => {
+                found = Readiness::Awaits(source);
+                continue;
+            }
+            ResultState::Absent | ResultState::Lost | ResultState::Gone
+                if reads_only_checkpoint(state, files, source) =>
+            {
+                continue;
+            }
+            ResultState::Absent => "has no results",
+            ResultState::Lost => "has lost results",
+            ResultState::Gone => "has no stored results any more",
+        };
+        return Readiness::Missing(format!("its input {source} {problem}"));
+    }
+    found
+}
+
+fn reads_only_checkpoint(state: &State, files: &FileSpec, source: JobId) -> bool {
+    let inputs = files.job_inputs.iter();
+    let mut inputs = inputs.filter(|input| input.sources.iter().any(|it| it.job == source));
+    inputs.all(|input| checkpoint_at(state, source, &input.from).is_some())
+}
+
+/// The last checkpoint of a job that was interrupted, if it takes the place of its results at `path`.
+fn checkpoint_at(state: &State, job: JobId, path: &str) -> Option<Vec<NodeFolder>> {
+    let record = state.job_files.get(&job)?;
+    let checkpoint = record.interrupted_path.as_ref()?;
+    let is_part = is_within(path, checkpoint) && !checkpoint_logs::is_log(path.as_bytes(), &[]);
+    if path != checkpoint && !is_part {
+        return None;
+    }
+    let parts = &record.checkpoints.last()?.parts;
+    Some(node_folders(state, job, record, parts)).filter(|folders| !folders.is_empty())
+}
+
+/// Checks that the uploads of a new job are stored, and belong to its account.
+pub(crate) fn check_admission(
+    state: &State,
+    files: &FileSpec,
+    account: &AccountId,
+) -> Result<(), Fault> {
+    let hint = "send the files again, with `job run` or `job rerun --upload DIR`";
+    for upload in &files.uploads {
+        let folder = upload.folder.as_ref().filter(|folder| folder.id.job.is_none());
+        if folder.is_none_or(|folder| folder.id.account != *account) {
+            let message = format!("`{}` was not uploaded for the account {account}", upload.from);
+            return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(hint));
+        }
+    }
+    mounts::check(state, files, account)?;
+    if let Some(first) = files.continues.first()
+        && files.continues.iter().all(|job| last_checkpoint(state, *job).is_empty())
+    {
+        return Err(Fault::new(FaultCode::NotFound, format!("{first} has no stored checkpoint"))
+            .with_hint(
+                "it saved none, or its files were deleted or evicted; a \
+                 plain rerun starts from the beginning",
+            ));
+    }
+    match stored_readiness(state, files) {
+        Readiness::Ready | Readiness::Importing | Readiness::Awaits(_) => Ok(()),
+        Readiness::Missing(why) => {
+            let mut uploads = files.uploaded();
+            let has_uploads = uploads.all(|folder| state.folders.contains(&folder.id));
+            let hint = if has_uploads { "run the job whose results it reads again" } else { hint };
+            Err(Fault::new(FaultCode::NotFound, format!("the job cannot start: {why}"))
+                .with_hint(hint))
+        }
+    }
+}
+
+/// The part of admission that concerns the results of other jobs. It can precede the uploads.
+///
+/// # Errors
+/// `not-found` for results that will never be stored.
+pub fn check_source_jobs(state: &State, job: &Job) -> Result<(), Fault> {
+    let Some(FileSpec { job_inputs, continues, .. }) = job.spec.files() else { return Ok(()) };
+    let files = FileSpec { job_inputs, continues, ..FileSpec::default() };
+    check_admission(state, &files, &job.account())
+}
+
+/// What the job's next attempt starts with. None for a job without files.
+pub fn start_files(state: &State, job: &Job) -> Option<StartFiles> {
+    let record = state.job_files.get(&job.id)?;
+    let files = job.spec.files()?;
+    let mut inputs = Vec::new();
+    for upload in files.uploads {
+        let parts = upload.folder.map(|folder| NodeFolder { node: None, folder });
+        inputs.push(InputFiles {
+            parts: Vec::from_iter(parts),
+            from: upload.file_name,
+            to: upload.to,
+            earlier: None,
+            is_data_set: false,
+        });
+    }
+    inputs.extend(imports::inputs(state, job));
+    for input in &files.job_inputs {
+        add_results(state, input, &mut inputs);
+    }
+    inputs.extend(files.data.into_iter().map(data_input));
+    let checkpoint = last_checkpoint(state, record.continues.unwrap_or(job.id));
+    let loss_notice = loss_notice(state, record.continues.unwrap_or(job.id));
+    Some(StartFiles { account: record.account.clone(), inputs, checkpoint, loss_notice })
+}
+
+fn data_input(mount: DataMount) -> InputFiles {
+    let folders = mount.version.into_iter().flat_map(|version| version.folders);
+    let parts = folders.map(|folder| NodeFolder { node: None, folder }).collect();
+    InputFiles { parts, from: String::new(), to: mount.to, earlier: None, is_data_set: true }
+}
+
+fn last_checkpoint(state: &State, job: JobId) -> Vec<Folder> {
+    let Some(record) = state.job_files.get(&job) else { return Vec::new() };
+    let parts = record.checkpoints.last().into_iter().flat_map(|checkpoint| &checkpoint.parts);
+    parts.filter_map(|part| folder_of(state, job, record, part)).collect()
+}
+
+fn add_results(state: &State, input: &JobInput, inputs: &mut Vec<InputFiles>) {
+    for source in &input.sources {
+        let to = match source.array_index {
+            Some(index) if input.to.is_empty() => format!("{index}"),
+            Some(index) => format!("{}/{index}", input.to),
+            None => input.to.clone(),
+        };
+        inputs.push(InputFiles { to, ..results_at(state, source.job, &input.from) });
+    }
+}
+
+/// The results of an ended job at a path of its work folder.
+pub fn results_at(state: &State, job: JobId, path: &str) -> InputFiles {
+    let checkpoint = checkpoint_at(state, job, path);
+    let record = state.job_files.get(&job).filter(|_| checkpoint.is_none());
+    let parts = checkpoint.or(record.map(|it| earlier_outputs::last_results(state, job, it)));
+    InputFiles {
+        parts: parts.unwrap_or_default(),
+        from: path.into(),
+        to: String::new(),
+        earlier: record.and_then(|it| earlier_outputs::stored(state, job, it)),
+        is_data_set: false,
+    }
+}
+
+/// The stored folders of the parts.
+pub fn node_folders(
+    state: &State,
+    job: JobId,
+    record: &JobFiles,
+    parts: &[StoredPart],
+) -> Vec<NodeFolder> {
+    let folders = parts.iter().filter_map(|part| {
+        let folder = folder_of(state, job, record, part)?;
+        Some(NodeFolder { node: Some(part.node.clone()), folder })
+    });
+    folders.collect()
+}
+
+/// Restricts a job to the countries and sites in which the results of `source` may be. Returns false
+/// if none is left.
+#[must_use]
+pub fn inherit_residency(state: &State, source: &JobSpec, spec: &mut JobSpec) -> bool {
+    let placement = &mut spec.placement;
+    let mut is_possible =
+        residency::narrow_countries(&mut placement.residency, &source.placement.residency);
+    for (name, set) in residency::data_sets(state, source) {
+        is_possible &= residency::narrow_sites(&mut placement.sites, &set.sites);
+        is_possible &= residency::narrow_countries(&mut placement.residency, &set.countries);
+        // Jobs that read this job's results inherit the data set in turn.
+        let is_restricted = !set.sites.is_empty() || !set.countries.is_empty();
+        if is_restricted && !spec.data.iter().any(|need| need.name == *name) {
+            spec.data.push(specs::job::DataNeed { name: name.clone(), bytes: 0 });
+        }
+    }
+    is_possible
+}
+
+/// The job's placement, with the restrictions of its data sets.
+#[must_use]
+pub fn upload_placement(state: &State, spec: &PackedSpec) -> PlacementSpec {
+    residency::narrowed(state, spec).outline().placement.clone()
+}
+
+/// Checks that the files of a job may be stored at this site, its home, and that it has a store.
+///
+/// # Errors
+/// `forbidden` or `conflict`, with the reason.
+pub fn check_home(state: &State, spec: &JobSpec) -> Result<(), Fault> {
+    let Some(site) = &state.site else { return Ok(()) };
+    let forbidden = residency::forbidden(state, spec, &site.site, site.country);
+    if forbidden.is_some() || !residency::allows(&spec.placement.residency, site.country) {
+        let message = format!(
+            "the files of a job are stored at its home, and its data residency forbids {} ({})",
+            site.site, site.country
+        );
+        return Err(Fault::new(FaultCode::Forbidden, message)
+            .with_hint("submit it at a site where its data may be"));
+    }
+    if state.stores.is_empty() {
+        let message = format!("{} has no store for the files of jobs", site.site);
+        return Err(Fault::new(FaultCode::Conflict, message)
+            .with_hint("an admin starts one: `federation store serve --dir DIR --max SIZE`"));
+    }
+    Ok(())
+}

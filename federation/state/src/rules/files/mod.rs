@@ -1,0 +1,16 @@
+//! The rules for stores and the files of jobs. See decision 0063.
+
+pub mod access;
+pub mod cached_copies;
+pub mod copies;
+pub mod earlier_outputs;
+pub mod imports;
+pub mod incomplete;
+pub mod inputs;
+pub mod logs;
+pub mod mounts;
+pub mod notebooks;
+pub mod parts;
+pub(crate) mod recovered;
+pub mod space;
+pub mod stores;
