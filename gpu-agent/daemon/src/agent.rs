@@ -9,6 +9,7 @@ mod priority;
 pub(crate) mod reporter;
 mod running_attempts;
 mod setup;
+mod temporary_node;
 
 use std::sync::Arc;
 
@@ -28,15 +29,15 @@ use specs::wire::network_check::PairOrder;
 use specs::wire::node::NodeCheck;
 use tokio::sync::{Notify, watch};
 
+use crate::agent::temporary_node::{Backlog, TemporaryNode};
 use crate::attempt::account_cache::sweeper::CacheSweeper;
-use crate::attempt::engine::AttemptProgress;
 use crate::attempt::exceeded_limit::name_memory_kill;
 use crate::attempt::job_files::FileOrdersOfNode;
 use crate::attempt::probe::ProbeUse;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
+use crate::attempt::supervisors::AttemptProgress;
 use crate::attempt::{pod_objects, pod_options};
 use crate::data_dir::agent_lifetime::DataDir;
-use crate::engines::temporary::{Backlog, TemporaryNode};
 use crate::gpu::health::{GpuHealthTask, HealthUpdate};
 use crate::gpu::inventory;
 use crate::link::REPORT_DEADLINE;
@@ -47,8 +48,8 @@ use crate::node::health_command::HealthCommand;
 use crate::node::network_check::NetworkChecker;
 use crate::node::reboot::RebootCommand;
 use crate::node::self_test::SelfTest;
-use crate::node::{self, leave};
 use crate::start::{AgentEnd, Departure};
+use crate::{leave, node};
 use attempt_store::AttemptStore;
 use local_node::LocalNode;
 use machine_checks::MachineChecks;

@@ -1,4 +1,4 @@
-//! Attempts on this node: their files, their supervisors, and the engine that starts supervisors.
+//! Attempts on this node: their files, their supervisors, and how those are started.
 
 pub(crate) mod account_cache;
 pub(crate) mod activity;
@@ -7,11 +7,11 @@ pub(crate) mod checkpoints;
 pub(crate) mod cleanup;
 pub(crate) mod descriptors;
 pub(crate) mod directory_tree;
-pub(crate) mod engine;
 pub(crate) mod exceeded_limit;
 pub(crate) mod files;
 pub(crate) mod image;
 pub(crate) mod input_cache;
+pub(crate) mod input_metrics;
 pub(crate) mod isolation;
 pub(crate) mod job_calls;
 pub(crate) mod job_files;
@@ -34,5 +34,6 @@ pub(crate) mod slurm_commands;
 pub(crate) mod slurm_tasks;
 mod socket_file;
 pub(crate) mod supervisor;
+pub(crate) mod supervisors;
 pub(crate) mod task_context;
 pub(crate) mod unreported_ends;

@@ -4,5 +4,3 @@ pub(crate) mod agent_lifetime;
 pub(crate) mod atomic_file;
 pub(crate) mod config;
 pub(crate) mod file_writer;
-pub(crate) mod other_agents;
-pub(crate) mod registration;

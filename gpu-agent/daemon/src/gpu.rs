@@ -8,3 +8,4 @@ pub(crate) mod driver_failure;
 pub(crate) mod health;
 pub(crate) mod health_event;
 pub mod inventory;
+pub(crate) mod metrics;

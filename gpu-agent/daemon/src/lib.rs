@@ -23,14 +23,18 @@
 
 mod agent;
 mod attempt;
+mod check_command;
+mod credentials;
 mod data_dir;
 pub mod engines;
 mod error;
 mod gpu;
 pub mod hollow;
+mod leave;
 mod link;
 mod metrics;
 mod node;
+mod other_agents;
 mod output;
 pub mod remote_shell;
 mod session;
@@ -40,7 +44,9 @@ mod start;
 /// does.
 pub(crate) const THIS_PROGRAM: &str = "/proc/self/exe";
 
-pub use attempt::engine::{Launcher, SelfLauncher};
+pub use crate::attempt::supervisors::{Launcher, SelfLauncher};
+pub use crate::check_command::{CheckReport, check_machine};
+pub use crate::leave::{PACKAGE_CONFIG, PACKAGE_DIRECTORY, configured_directory, leave};
 pub use attempt::input_cache::options::InputCacheOptions;
 pub use attempt::isolation::container::host::ContainerOptions;
 pub use attempt::isolation::container::job_mounts::AllowedMount;
@@ -54,11 +60,9 @@ pub use gpu::burn_in;
 pub use gpu::health::HealthOptions;
 pub use gpu::inventory;
 pub use link::enrol::parse_token;
-pub use node::check::command::{CheckReport, check_machine};
 pub use node::facts::{Attribute, Topology};
 pub use node::health_command::HealthCheckOptions;
 pub use node::infiniband::InfinibandOptions;
-pub use node::leave::{PACKAGE_CONFIG, PACKAGE_DIRECTORY, configured_directory, leave};
 pub use node::network::host_name;
 pub use node::network_check::NetworkCommand;
 pub use node::operator_command::supervise_command;

@@ -1,7 +1,5 @@
 //! An agent's metrics.
 
-pub(crate) mod gpu_exporter;
-pub(crate) mod inputs;
 pub(crate) mod node_health;
 
 use std::net::SocketAddr;
@@ -12,28 +10,18 @@ use std::time::Duration;
 use fabric_daemon::collection_gauge::CollectionGauge;
 use fabric_daemon::metrics_port;
 use fabric_quic::env::Env;
-use gpu_agent_core::health::Evidence;
-use gpu_agent_core::xid::Source;
 use prometheus::process_collector::ProcessCollector;
-use prometheus::{
-    Gauge, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
-    TextEncoder,
-};
+use prometheus::{Gauge, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
 use specs::collection_sizes::Collections;
 use specs::fault::{Fault, FaultCode};
-use specs::gpu::BurnInTier;
 use specs::id::{Incarnation, NodeId};
-use specs::unit::{Instant, Millis};
+use specs::unit::Instant;
 
+use crate::attempt::input_metrics::InputMetrics;
+use crate::credentials::SharedCredentials;
 use crate::gpu::inventory::Gpus;
-use crate::link::certificate_renewal::SharedCredentials;
-use crate::metrics::gpu_exporter::Exporter;
-use crate::metrics::inputs::InputMetrics;
+use crate::gpu::metrics::GpuMetrics;
 use crate::metrics::node_health::NodeHealthMetrics;
-
-/// Histogram buckets, from a read of a GPU's counters to a soak of hours.
-const BURN_IN_SECONDS: [f64; 10] =
-    [1.0, 3.0, 10.0, 30.0, 60.0, 120.0, 300.0, 900.0, 3_600.0, 14_400.0];
 
 /// The agent's metrics. Cheap to clone.
 #[derive(Clone)]
@@ -49,16 +37,12 @@ pub(crate) struct Metrics {
     pub(crate) reports: IntCounterVec,
     pub(crate) disk_free: IntGauge,
     pub(crate) unsound: IntGauge,
-    gpus: IntGaugeVec,
-    burn_ins: IntCounterVec,
-    burn_in_seconds: HistogramVec,
     certificate_until: IntGauge,
     credentials: Arc<OnceLock<SharedCredentials>>,
-    events: IntCounterVec,
     collections: CollectionGauge,
     /// The second of the clock in which they were last measured.
     measured_in: Arc<AtomicU64>,
-    pub(crate) exporter: Exporter,
+    pub(crate) gpus: GpuMetrics,
     pub(crate) inputs: InputMetrics,
     pub(crate) node_health: NodeHealthMetrics,
 }
@@ -93,37 +77,14 @@ impl Metrics {
                 "spillway_agent_unsound",
                 "1 while nothing new can start on the node: its disk is full, or starts fail.",
             )?,
-            gpus: IntGaugeVec::new(
-                Opts::new("spillway_agent_gpus", "GPUs of this node."),
-                &["class", "source"],
-            )?,
-            burn_ins: IntCounterVec::new(
-                Opts::new("spillway_agent_burn_ins_total", "Burn-ins, by what came of them."),
-                &["tier", "outcome"],
-            )?,
-            burn_in_seconds: HistogramVec::new(
-                HistogramOpts::new(
-                    "spillway_agent_burn_in_seconds",
-                    "How long burn-ins took that came to an end.",
-                )
-                .buckets(BURN_IN_SECONDS.to_vec()),
-                &["tier"],
-            )?,
             certificate_until: IntGauge::new(
                 "spillway_agent_certificate_expires_timestamp_seconds",
                 "When the agent's certificate ends; it renews itself at half of its life.",
             )?,
             credentials: Arc::default(),
-            events: IntCounterVec::new(
-                Opts::new(
-                    "spillway_agent_gpu_events_total",
-                    "Events of the driver (Xid), by who told of them; both may tell of one.",
-                ),
-                &["source"],
-            )?,
             collections: CollectionGauge::register(&registry)?,
             measured_in: Arc::default(),
-            exporter: Exporter::default(),
+            gpus: GpuMetrics::register(&registry)?,
             inputs: InputMetrics::register(&registry)?,
             node_health: NodeHealthMetrics::register(&registry)?,
             registry,
@@ -146,45 +107,19 @@ impl Metrics {
         self.registry.register(Box::new(self.reports.clone()))?;
         self.registry.register(Box::new(self.disk_free.clone()))?;
         self.registry.register(Box::new(self.unsound.clone()))?;
-        self.registry.register(Box::new(self.gpus.clone()))?;
-        self.registry.register(Box::new(self.burn_ins.clone()))?;
-        self.registry.register(Box::new(self.burn_in_seconds.clone()))?;
         self.registry.register(Box::new(self.certificate_until.clone()))?;
-        self.registry.register(Box::new(self.events.clone()))?;
         self.registry.register(Box::new(ProcessCollector::for_self()))
     }
 
     /// Sets the node's name, the incarnation and the GPUs.
     pub(crate) fn set_node(&self, node: &NodeId, incarnation: Incarnation, found: &Gpus) {
-        let source = found.source;
-        let gpus = &found.gpus;
         self.incarnation.set(i64::try_from(incarnation.0).unwrap_or(i64::MAX));
-        self.exporter.set_node(node, gpus);
-        self.gpus.reset();
-        for gpu in gpus {
-            let labels = [gpu.class.as_str(), &source.to_string()];
-            self.gpus.with_label_values(&labels).inc();
-        }
+        self.gpus.set_node(node, found);
     }
 
     /// Exports the expiry of this certificate.
     pub(crate) fn watch_certificate(&self, credentials: SharedCredentials) {
         let _ = self.credentials.set(credentials);
-    }
-
-    /// Counts a burn-in. There is no evidence if it was stopped.
-    pub(crate) fn count_burn_in(&self, tier: BurnInTier, found: Option<(&Evidence, Millis)>) {
-        let outcome = match found {
-            None => "stopped",
-            Some((Evidence::Passed { .. }, _)) => "passed",
-            Some((Evidence::Fault(_), _)) => "fault",
-            Some(_) => "unknown",
-        };
-        if let Some((_, took)) = found {
-            let seconds = Duration::from_millis(took.0).as_secs_f64();
-            self.burn_in_seconds.with_label_values(&[tier.as_str()]).observe(seconds);
-        }
-        self.burn_ins.with_label_values(&[tier.as_str(), outcome]).inc();
     }
 
     /// Measures them once a second.
@@ -193,11 +128,6 @@ impl Metrics {
         if self.measured_in.swap(second, Ordering::Relaxed) != second {
             self.collections.measure("agent", agent);
         }
-    }
-
-    /// Counts a driver event from one source.
-    pub(crate) fn count_event(&self, source: Source) {
-        self.events.with_label_values(&[source.as_str()]).inc();
     }
 
     /// Records when the report was sent that the latest orders answered.
@@ -226,7 +156,7 @@ impl Metrics {
             self.certificate_until.set(i64::try_from(until).unwrap_or(i64::MAX));
         }
         let text = TextEncoder::new().encode_to_string(&self.registry.gather())?;
-        Ok(text + &self.exporter.text())
+        Ok(text + &self.gpus.exporter.text())
     }
 }
 

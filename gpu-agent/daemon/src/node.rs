@@ -4,11 +4,11 @@ pub(crate) mod check;
 pub(crate) mod facts;
 pub(crate) mod health_command;
 pub(crate) mod infiniband;
-pub(crate) mod leave;
 pub(crate) mod network;
 pub(crate) mod network_check;
 pub(crate) mod operator_command;
 pub(crate) mod reboot;
+pub(crate) mod registration;
 pub(crate) mod self_test;
 
 use specs::wire::agent::{Cause, NodeTrouble};

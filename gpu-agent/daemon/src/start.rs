@@ -15,27 +15,26 @@ use specs::wire::join::ADDRESSES_MAX;
 
 use crate::agent::Agent;
 use crate::attempt::adopt::{Takeover, adopt};
-use crate::attempt::engine::SelfLauncher;
 use crate::attempt::files::Attempts;
 use crate::attempt::input_cache::options::InputCacheOptions;
 use crate::attempt::isolation::container::host::ContainerOptions;
+use crate::attempt::supervisors::SelfLauncher;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared, check_declared};
-use crate::data_dir::other_agents;
+use crate::engines::allocation::{Allocation, ENROL_SPAN};
 use crate::engines::slurm::start_problem;
-use crate::engines::temporary::{Allocation, ENROL_SPAN};
-use crate::error;
 use crate::gpu::health::HealthOptions;
 use crate::gpu::inventory;
+use crate::leave;
 use crate::link::enrol;
 use crate::link::node_rename;
 use crate::node::facts::{self, Attribute, Topology};
 use crate::node::health_command::HealthCheckOptions;
 use crate::node::infiniband::InfinibandOptions;
-use crate::node::leave;
 use crate::node::network::host_name;
 use crate::node::network_check::NetworkCommand;
 use crate::node::reboot::RebootOptions;
+use crate::{error, other_agents};
 
 /// How an agent is started.
 #[derive(Debug, Clone)]

@@ -126,7 +126,7 @@ impl AttemptStore {
 
     /// Deletes old output, if that is due.
     pub(super) fn sweep(&mut self, now: Instant, wall: Timestamp, metrics: &Metrics) {
-        self.sweeper.handle_timeout(now, wall, &self.files, &self.log_index, metrics);
+        self.sweeper.handle_timeout(now, wall, &self.files, &self.log_index, &metrics.disk_free);
     }
 
     /// See [`ActivityScanner::scan`].

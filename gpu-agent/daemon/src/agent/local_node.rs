@@ -14,11 +14,11 @@ use specs::wire::agent::{AttemptReport, Cause, Inventory, NodeFacts, NodeTrouble
 use crate::attempt::adopt::Takeover;
 use crate::data_dir::agent_lifetime::{self, AgentLifetime, DataDir};
 use crate::data_dir::config::Config;
-use crate::data_dir::registration::Registration;
 use crate::gpu::inventory::{Driver, Gpus};
 use crate::link::{Link, node_rename};
 use crate::metrics::Metrics;
 use crate::node;
+use crate::node::registration::Registration;
 
 pub(super) struct LocalNode {
     config: Config,

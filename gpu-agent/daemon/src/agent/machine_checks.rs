@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::local_node::LocalNode;
 use crate::attempt::probe::ProbePlanner;
-use crate::link::certificate_renewal::SharedCredentials;
+use crate::credentials::SharedCredentials;
 use crate::link::spread::Spread;
 use crate::node::check::Machine;
 use crate::node::check::finding::CheckResult;

@@ -20,7 +20,6 @@ use tokio::sync::{mpsc, watch};
 use super::local_node::LocalNode;
 use super::priority;
 use crate::attempt::adopt::AdoptedSupervisor;
-use crate::attempt::engine::{AttemptProgress, Engine, Launcher};
 use crate::attempt::files::Attempts;
 use crate::attempt::image::stores::ImageStores;
 use crate::attempt::isolation::container::host::{ContainerHost, ContainerOptions};
@@ -30,11 +29,13 @@ use crate::attempt::probe::ProbePlanner;
 use crate::attempt::process_table::Marks;
 use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
 use crate::attempt::supervisor::evicted;
+use crate::attempt::supervisors::{AttemptProgress, Launcher, Supervisors};
 
 const PROGRESS_QUEUE: usize = 64;
 
 pub(super) struct RunningAttempts {
-    engine: Engine,
+    /// Its name is part of a label of the metric of collections.
+    engine: Supervisors,
     isolator: Isolator,
     containers: ContainerHost,
     attempts: BTreeMap<LeaseId, RunningAttempt>,
@@ -54,7 +55,7 @@ struct RunningAttempt {
 
 impl RunningAttempts {
     /// # Errors
-    /// As for [`Engine::new`], and if a thread cannot be started.
+    /// As for [`Supervisors::new`], and if a thread cannot be started.
     pub(super) fn new(
         env: &Env,
         launcher: Arc<dyn Launcher>,
@@ -67,7 +68,7 @@ impl RunningAttempts {
         let store = ImageStores::beside(env, files);
         let containers = ContainerHost::start(options, store, gpus, &isolator.report().obstacle)?;
         let (sender, progress) = mpsc::channel(PROGRESS_QUEUE);
-        let engine = Engine::new(env, launcher, files.clone(), marks, gpus, sender)?;
+        let engine = Supervisors::new(env, launcher, files.clone(), marks, gpus, sender)?;
         Ok(Self { engine, isolator, containers, attempts: BTreeMap::new(), progress })
     }
 

@@ -21,24 +21,23 @@ use super::local_node::LocalNode;
 use super::machine_checks::MachineChecks;
 use super::reporter::Reporter;
 use super::running_attempts::RunningAttempts;
+use crate::agent::temporary_node::TemporaryNode;
 use crate::attempt::account_cache::sweeper::CacheSweeper;
 use crate::attempt::adopt::{AdoptedSupervisor, Takeover};
 use crate::attempt::cleanup::Cleaner;
-use crate::attempt::engine::Launcher;
 use crate::attempt::files::Attempts;
 use crate::attempt::input_cache::InputCacheSetup;
 use crate::attempt::isolation::isolator::{Isolator, IsolatorSetup};
 use crate::attempt::job_files::JobFiles;
 use crate::attempt::process_table::Marks;
+use crate::attempt::supervisors::Launcher;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::Config;
-use crate::data_dir::{other_agents, registration};
-use crate::engines::temporary::TemporaryNode;
 use crate::error;
 use crate::gpu::device_files;
 use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory::{self, Gpus};
-use crate::link::certificate_renewal::{self, SharedCredentials};
+use crate::link::certificate_renewal;
 use crate::link::connect::{Connected, connect};
 use crate::link::service::JobServices;
 use crate::link::{cache_check, job_calls};
@@ -48,7 +47,9 @@ use crate::node::health_command::HealthCommand;
 use crate::node::infiniband::PortReader;
 use crate::node::network_check::NetworkChecker;
 use crate::node::reboot::RebootCommand;
+use crate::node::registration;
 use crate::node::self_test::SelfTest;
+use crate::other_agents;
 use crate::output::logs::{LogIndex, Logs};
 use crate::output::upload::Uploader;
 use crate::session::AgentSessions;
@@ -93,7 +94,7 @@ impl Agent {
         let services = job_services(env, &config, &files, &log_index);
         let Connected { endpoint, link, revocations } =
             connect(env, path, &config, &credentials, options.listen, Some(services), &wake)?;
-        let credentials = SharedCredentials::with_renewal(credentials, &endpoint, &link, path);
+        let credentials = certificate_renewal::start(credentials, &endpoint, &link, path);
         metrics.watch_certificate(credentials.clone());
         log_start(&config, incarnation, &gpus, endpoint.local_address(), metrics_at);
 
@@ -107,7 +108,7 @@ impl Agent {
         let health = options.health.clone();
         let signer = credentials.clone();
         let gpu_health =
-            GpuHealthTask::new(env, path, &config.node, &gpus, signer, health, &metrics);
+            GpuHealthTask::new(env, path, &config.node, &gpus, signer, health, &metrics.gpus);
         let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
         let mut runner = resume(env, runner, &files, &takeover.adopted);

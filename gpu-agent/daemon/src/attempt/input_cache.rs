@@ -34,7 +34,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::attempt::account_cache::AccountCaches;
 use crate::attempt::files::Attempts;
-use crate::metrics::inputs::InputMetrics;
+use crate::attempt::input_metrics::InputMetrics;
 pub(crate) use directory::HeldEntry;
 use directory::{CacheDirectory, EntryKey, StoredEntry};
 use eviction::{Evictor, SizeLimit};

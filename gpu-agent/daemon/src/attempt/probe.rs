@@ -23,13 +23,13 @@ use specs::unit::{GpuCount, Millis};
 use specs::wire::agent::{Cause, Ending, Launch, LogStream, Outcome};
 
 use crate::THIS_PROGRAM;
-use crate::attempt::engine::{Launcher, SelfLauncher};
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::container::host::ContainerHost;
 use crate::attempt::isolation::isolator::Isolator;
 use crate::attempt::protocol::{
     Assignment, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
 };
+use crate::attempt::supervisors::{Launcher, SelfLauncher};
 use crate::attempt::{cleanup, directory_tree};
 use crate::gpu::cuda_order::CudaOrder;
 

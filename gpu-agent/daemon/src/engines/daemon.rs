@@ -27,7 +27,7 @@ use super::{Cluster, RequestNames};
 use crate::agent::reporter::Reporter;
 use crate::data_dir::agent_lifetime::{self, DataDir};
 use crate::data_dir::config::Config;
-use crate::link::certificate_renewal::{self, SharedCredentials};
+use crate::link::certificate_renewal;
 use crate::link::connect::{Connected, connect};
 use crate::link::enrol;
 use crate::metrics::Metrics;
@@ -119,7 +119,7 @@ async fn serve(
     let shared = Shared::default();
     let Connected { endpoint, link, revocations } =
         connect(env, path, &config, &credentials, options.listen, None, &shared.has_news)?;
-    let _credentials = SharedCredentials::with_renewal(credentials, &endpoint, &link, path);
+    let _credentials = certificate_renewal::start(credentials, &endpoint, &link, path);
 
     let lifetime = data_dir.begin_lifetime(env)?;
     let inventory = Inventory {

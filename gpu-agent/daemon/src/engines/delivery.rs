@@ -4,8 +4,6 @@
 //! A delivery has the rights of the job's user and the identities of its nodes. It has none of the
 //! engine's. Deliberately absent: everything that starts or signals a process.
 
-mod confinement;
-
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,7 +21,7 @@ use specs::wire::agent::{Cause, Ending, NodeOrders, NodeReport, NodeTrouble, Out
 use specs::wire::engine::DeliveryOrder;
 use tokio::sync::Notify;
 
-use super::node_folders::{self, NodeFolder};
+pub use super::delivery_options::DeliveryOptions;
 use crate::agent::reporter::Reporter;
 use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
@@ -32,11 +30,11 @@ use crate::attempt::input_cache::options::InputCacheOptions;
 use crate::attempt::job_files::{FileOrdersOfNode, JobFiles};
 use crate::data_dir::agent_lifetime::{self, DataDir};
 use crate::data_dir::config::Config;
-use crate::data_dir::registration;
 use crate::link::certificate_renewal;
 use crate::link::connect::{Connected, connect};
 use crate::link::service::JobServices;
 use crate::metrics::Metrics;
+use crate::node::registration;
 use crate::output::logs::{LogIndex, Logs};
 use crate::output::upload::Uploader;
 use crate::{error, node};
@@ -44,21 +42,6 @@ use crate::{error, node};
 /// An attempt without an exit is reported as lost only after this time. The leader usually ends it
 /// before, with the cluster's reason.
 const LOSS_DELAY: Millis = Millis(30_000);
-
-pub(super) const NEEDS_EXIT_FLAG: &str = "--needs-exit";
-
-/// How a delivery is started.
-#[derive(Debug, Clone)]
-pub struct DeliveryOptions {
-    /// What the paths of the directories begin with.
-    pub stem: PathBuf,
-    /// None if the site has deleted the request. The directories are then only removed.
-    pub order: Option<DeliveryOrder>,
-    /// The delivery is a child process of its engine, and ends when its standard input is closed.
-    pub is_child: bool,
-    /// The user that the child of a root engine becomes.
-    pub uid: Option<u32>,
-}
 
 /// The stand-in for the agent of one node.
 struct NodeDelivery {
@@ -68,41 +51,6 @@ struct NodeDelivery {
     uploads: Uploader,
     first_orders_at: Option<Instant>,
     is_released: bool,
-}
-
-impl DeliveryOptions {
-    /// The arguments of this program that start the delivery.
-    pub(super) fn arguments(&self) -> Vec<String> {
-        let mut words = vec!["engine".into(), "deliver".into(), self.stem.display().to_string()];
-        words.extend(self.order.map(|it| format!("--may-have-crashed={}", it.may_have_crashed)));
-        words.extend(self.order.filter(|it| it.needs_exit).map(|_| NEEDS_EXIT_FLAG.into()));
-        words.extend(self.uid.map(|uid| format!("--uid={uid}")));
-        words.extend(self.is_child.then(|| "--child".into()));
-        words
-    }
-
-    /// Hides the engine's machine from a child process. Call it before any thread is started.
-    ///
-    /// # Errors
-    /// The user is unknown, or the directories cannot be opened.
-    pub fn confine(&self) -> Result<(), Fault> {
-        let Some(parent) = self.stem.parent().filter(|_| self.is_child) else { return Ok(()) };
-        if let Some(uid) = self.uid {
-            confinement::become_user(uid)
-                .map_err(|why| error::internal(format!("cannot become the user {uid}: {why}")))?;
-        }
-        confinement::restrict_to(parent, &self.directories()?)
-            .map_err(error::disk("confine the delivery to", parent))
-    }
-
-    /// A pod sees only the directories of its request, and its volume may map their owner.
-    fn directories(&self) -> Result<Vec<PathBuf>, Fault> {
-        let mut folders = node_folders::with_stem(&self.stem)?;
-        if self.is_child {
-            folders.retain(NodeFolder::is_own);
-        }
-        Ok(folders.into_iter().map(|folder| folder.path).collect())
-    }
 }
 
 /// # Errors

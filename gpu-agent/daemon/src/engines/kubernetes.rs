@@ -13,7 +13,7 @@ mod namespace;
 mod obstacles;
 mod options;
 mod passed;
-mod pod;
+pub(crate) mod pod;
 mod recent_obstacles;
 mod registry;
 mod resources;
@@ -38,6 +38,7 @@ use specs::wire::engine::{
     EngineOrders, Obstacle, PodRequest, RequestOrder,
 };
 
+pub use super::pod_agent::run_pod;
 use super::{Cluster, RequestNames, advice_without_storage};
 use crate::error;
 use advice::NamespaceNeed;
@@ -49,7 +50,6 @@ use namespace::JobNamespace;
 use options::AccountScope;
 pub use options::{AccountSetting, AmountPerGpu, KubernetesOptions};
 use pod::SECRET_PREFIX;
-pub use pod::run_pod;
 pub use secret::share_secret;
 use tenants::Tenants;
 

@@ -9,12 +9,16 @@
 //!
 //! Deliberately absent: jobs. A cluster never sees one, and an engine never runs one.
 
+pub(crate) mod allocation;
 mod daemon;
 pub mod delivery;
+mod delivery_options;
 mod entry_points;
 pub mod kubernetes;
 mod node_folders;
+mod pod_agent;
 pub mod slurm;
+mod slurm_agent;
 pub(crate) mod temporary;
 
 use std::collections::BTreeSet;
@@ -23,9 +27,9 @@ use gpu_agent_core::allocations::{Cancellation, ListedAllocation, Submission};
 use specs::id::{NodeId, NodeRequestId, SiteId};
 use specs::wire::engine::{EngineAdvice, EngineDescription, EngineOrders, RequestOrder};
 
+pub use allocation::NodeOptions;
 pub use daemon::{EngineOptions, run};
 pub use entry_points::EntryPoints;
-pub use temporary::NodeOptions;
 
 use crate::data_dir::config::Declared;
 

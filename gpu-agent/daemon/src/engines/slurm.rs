@@ -5,7 +5,6 @@ mod commands;
 mod dry_run;
 mod ends;
 mod listing;
-mod node;
 mod obstacles;
 mod partition;
 mod sbatch_options;
@@ -27,6 +26,7 @@ use specs::wire::engine::{
     SLURM_KIND,
 };
 
+pub use super::slurm_agent::run_node;
 use super::{Cluster, RequestNames, advice_without_storage};
 use crate::attempt::isolation::user::JobUser;
 use crate::data_dir::config::Declared;
@@ -34,7 +34,6 @@ use crate::error;
 use commands::{CommandError, SlurmClient};
 use dry_run::FailedDryRun;
 use listing::SlurmJob;
-pub use node::run_node;
 use partition::Partition;
 use sbatch_options::SbatchOptions;
 use shared_dir::SharedDir;

@@ -33,12 +33,12 @@ use specs::id::{GpuIndex, NodeId, SiteId};
 use specs::unit::{Instant, Millis};
 use tokio::sync::mpsc;
 
+use crate::credentials::SharedCredentials;
 use crate::data_dir::file_writer::FileWriter;
 use crate::gpu::burn_in::Gauges;
 use crate::gpu::health_event::{self, Origin};
 use crate::gpu::inventory::{Driver, Gpus};
-use crate::link::certificate_renewal::SharedCredentials;
-use crate::metrics::Metrics;
+use crate::gpu::metrics::GpuMetrics;
 use gpu_tasks::{GpuTasks, RunningBurnIn};
 use kernel_log::LogCursor;
 use proof::Signer;
@@ -86,7 +86,7 @@ pub(crate) struct GpuHealthTask {
     recent_events: RecentEvents,
     tasks: Arc<GpuTasks>,
     driver: Driver,
-    metrics: Metrics,
+    metrics: GpuMetrics,
     updates: mpsc::Receiver<HealthUpdate>,
     /// Counts burn-ins.
     runs: u64,
@@ -115,7 +115,7 @@ impl GpuHealthTask {
         gpus: &Gpus,
         credentials: SharedCredentials,
         options: HealthOptions,
-        metrics: &Metrics,
+        metrics: &GpuMetrics,
     ) -> Self {
         let driver = gpus.driver.clone();
         let gpus = match gpus.source {

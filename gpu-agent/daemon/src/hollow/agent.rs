@@ -24,10 +24,10 @@ use super::fleet::Fleet;
 use super::gpus::{self, HollowGpus, StoredHealth};
 use super::status::{AgentStatus, NodeStatus};
 use crate::agent::reporter::{ReportResult, Reporter};
+use crate::credentials::SharedCredentials;
 use crate::error;
 use crate::gpu::health::proof::Signer;
 use crate::link::Link;
-use crate::link::certificate_renewal::SharedCredentials;
 use crate::link::revocations::Revocations;
 use crate::link::spread::Spread;
 

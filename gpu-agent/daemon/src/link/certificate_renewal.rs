@@ -2,15 +2,15 @@
 //! certificate that expired while the agent was down is renewed at start-up.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use fabric_quic::endpoint::{Endpoint, WeakEndpoint};
+use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use fabric_quic::renew::{ask, ask_late, is_due};
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 
+use crate::credentials::SharedCredentials;
 use crate::data_dir::config::Config;
 use crate::error;
 use crate::link::Link;
@@ -23,38 +23,18 @@ const RETRY_PAUSE: Millis = Millis(60_000);
 /// How often an agent with an expired certificate requests a new one.
 const EXPIRED_RETRY_PAUSE: Millis = Millis(2_000);
 
-/// The current credentials of the agent's endpoint.
-#[derive(Clone)]
-pub(crate) struct SharedCredentials {
-    endpoint: Arc<WeakEndpoint>,
-    /// Used once the endpoint is closed.
-    initial: Arc<Credentials>,
-}
-
-impl SharedCredentials {
-    /// Credentials that are renewed only after the site has replaced its key.
-    pub(crate) fn new(credentials: Credentials, endpoint: &Endpoint) -> Self {
-        Self { endpoint: Arc::new(endpoint.downgrade()), initial: Arc::new(credentials) }
-    }
-
-    /// Spawns a task that renews the certificate for as long as the agent runs.
-    pub(crate) fn with_renewal(
-        credentials: Credentials,
-        endpoint: &Endpoint,
-        link: &Link,
-        data_dir: &Path,
-    ) -> Self {
-        let current = Self::new(credentials, endpoint);
-        let with_renewal =
-            renew_when_due(current.clone(), endpoint.clone(), link.clone(), data_dir.to_owned());
-        endpoint.env().spawn(with_renewal);
-        current
-    }
-
-    pub(crate) fn get(&self) -> Credentials {
-        let current = self.endpoint.upgrade().and_then(|endpoint| endpoint.credentials());
-        Credentials::clone(current.as_ref().unwrap_or(&self.initial))
-    }
+/// Spawns a task that renews the certificate for as long as the agent runs.
+pub(crate) fn start(
+    credentials: Credentials,
+    endpoint: &Endpoint,
+    link: &Link,
+    data_dir: &Path,
+) -> SharedCredentials {
+    let current = SharedCredentials::new(credentials, endpoint);
+    let with_renewal =
+        renew_when_due(current.clone(), endpoint.clone(), link.clone(), data_dir.to_owned());
+    endpoint.env().spawn(with_renewal);
+    current
 }
 
 fn store(data_dir: &Path, own: &Credentials) {

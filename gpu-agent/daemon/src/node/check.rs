@@ -3,7 +3,6 @@
 //!
 //! A check changes no setting, and leaves no file behind.
 
-pub(crate) mod command;
 mod driver;
 pub(crate) mod finding;
 mod job_networks;

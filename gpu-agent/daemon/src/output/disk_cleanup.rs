@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use prometheus::IntGauge;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek, statvfs};
 use specs::unit::{Instant, Millis, Timestamp};
 
 use crate::attempt::files::Attempts;
-use crate::metrics::Metrics;
 use crate::output::logs::LogIndex;
 
 /// How often old output is deleted.
@@ -57,7 +57,7 @@ impl Sweeper {
         wall: Timestamp,
         attempts: &Attempts,
         log_index: &LogIndex,
-        metrics: &Metrics,
+        disk_free: &IntGauge,
     ) {
         if now < self.due_at {
             return;
@@ -68,14 +68,14 @@ impl Sweeper {
         }
         let attempts = attempts.clone();
         let log_index = log_index.clone();
-        let metrics = metrics.clone();
+        let disk_free = disk_free.clone();
         let is_running = self.is_running.clone();
         let deletes = now >= self.deletes_from;
         let spawned = thread::Builder::new().name("sweep".into()).spawn(move || {
             if deletes {
                 delete_expired(&attempts, &log_index, wall);
             }
-            measure_free_space(&attempts, &metrics);
+            measure_free_space(&attempts, &disk_free);
             is_running.store(false, Ordering::Relaxed);
         });
         if let Err(error) = spawned {
@@ -108,9 +108,9 @@ fn delete_expired(attempts: &Attempts, log_index: &LogIndex, wall: Timestamp) {
     }
 }
 
-fn measure_free_space(attempts: &Attempts, metrics: &Metrics) {
+fn measure_free_space(attempts: &Attempts, disk_free: &IntGauge) {
     let Some(free) = attempts.disk_free() else { return };
-    metrics.disk_free.set(i64::try_from(free).unwrap_or(i64::MAX));
+    disk_free.set(i64::try_from(free).unwrap_or(i64::MAX));
     if free < DISK_LOW_BYTES {
         tracing::warn!(
             free_mib = free >> 20,

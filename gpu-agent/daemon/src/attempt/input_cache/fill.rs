@@ -29,8 +29,8 @@ use super::directory::{
 };
 use super::eviction::{BLOCK_BYTES, DiskNeed, Evictor};
 use super::reuse::{self, content_bytes, file_count};
+use crate::attempt::input_metrics::InputMetrics;
 use crate::data_dir::atomic_file;
-use crate::metrics::inputs::InputMetrics;
 
 /// How often progress is recorded, and how often a waiting agent reads it.
 const PROGRESS_INTERVAL: Millis = Millis(200);

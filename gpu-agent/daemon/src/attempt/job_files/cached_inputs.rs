@@ -13,8 +13,8 @@ use specs::wire::parts::InputFiles;
 use super::FileContext;
 use super::copy::copy_file;
 use crate::attempt::input_cache::{EntryState, HeldEntry};
+use crate::attempt::input_metrics::CacheLookup;
 use crate::attempt::protocol::DataSetPlan;
-use crate::metrics::inputs::CacheLookup;
 
 /// A smaller upload is not worth an entry.
 const UPLOAD_BYTES_MIN: u64 = 1 << 20;

@@ -17,7 +17,7 @@ use super::defaults::push;
 use super::options::KubernetesOptions;
 use super::passed;
 use crate::attempt::input_cache::options::InputCacheOptions;
-use crate::engines::delivery::DeliveryOptions;
+use crate::engines::delivery_options::DeliveryOptions;
 
 /// Selects the deliveries of one engine.
 pub(super) const DELIVERY_LABEL: &str = "spillway/delivery";

@@ -21,7 +21,7 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
 use crate::engines::RequestNames;
-use crate::engines::delivery::DeliveryOptions;
+use crate::engines::delivery_options::DeliveryOptions;
 use crate::engines::node_folders::{self, NodeFolder};
 use crate::{THIS_PROGRAM, error};
 

@@ -5,7 +5,7 @@ use fabric_quic::env::Env;
 use specs::unit::Millis;
 
 use super::commands::SlurmCommand;
-use crate::engines::temporary::{Allocation, variable};
+use crate::engines::allocation::{Allocation, variable};
 
 const PREFIX: &str = "spillway agent on ";
 /// An enrolment that takes longer is reported. The agent keeps trying: if the site is down, nobody
@@ -43,7 +43,7 @@ pub(crate) async fn report_delay<T>(
     result
 }
 
-pub(super) async fn report(env: &Env, text: &str) {
+pub(crate) async fn report(env: &Env, text: &str) {
     let Ok(machine) = variable("SLURMD_NODENAME") else { return };
     set_comment(env, &format!("{PREFIX}{machine}: {}", printable(text))).await;
 }

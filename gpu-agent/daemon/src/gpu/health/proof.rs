@@ -8,8 +8,8 @@ use specs::codec::{Blob, Message};
 use specs::gpu::{BurnInTier, GpuInfo, HealthProof, SignedProof};
 use specs::id::NodeId;
 
+use crate::credentials::SharedCredentials;
 use crate::gpu::burn_in;
-use crate::link::certificate_renewal::SharedCredentials;
 
 /// Signs with the agent's own key, so that any site that trusts the agent's site can verify it.
 pub(crate) struct Signer {

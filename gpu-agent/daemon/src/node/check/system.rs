@@ -36,7 +36,7 @@ impl ProcessLimits {
     }
 
     /// The limits of the packaged service; none if it is not installed.
-    pub(super) fn of_service() -> Option<Self> {
+    pub(crate) fn of_service() -> Option<Self> {
         if !systemd::is_here() || systemd_unit::property(SERVICE, "LoadState").ok()? != "loaded" {
             return None;
         }

@@ -10,7 +10,7 @@ use specs::wire::engine::EngineOrders;
 
 use super::JobNamespace;
 use crate::engines::RequestNames;
-use crate::engines::delivery::NEEDS_EXIT_FLAG;
+use crate::engines::delivery_options::NEEDS_EXIT_FLAG;
 use crate::engines::kubernetes::advice::NamespaceNeed;
 use crate::engines::kubernetes::api::ApiError;
 use crate::engines::kubernetes::manifest::Manifest;

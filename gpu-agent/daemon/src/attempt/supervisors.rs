@@ -1,4 +1,4 @@
-//! The process engine: starts a supervisor for each attempt, and cleans up when one fails.
+//! Starts a supervisor for each attempt, and cleans up when one fails.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -67,7 +67,7 @@ pub trait Launcher: fmt::Debug + Send + Sync {
 pub struct SelfLauncher {
     /// The agent's data directory, under the path that marks its processes.
     directory: PathBuf,
-    /// See [`crate::data_dir::other_agents::mark`].
+    /// See [`crate::start::other_agents::mark`].
     node: String,
     /// Each supervisor has a PID namespace of its own.
     has_namespaces: bool,
@@ -162,7 +162,7 @@ impl SupervisorProcess {
 
 /// Runs attempts. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Engine {
+pub(crate) struct Supervisors {
     env: Env,
     launcher: Arc<dyn Launcher>,
     attempts: Attempts,
@@ -174,7 +174,7 @@ pub(crate) struct Engine {
     progress: mpsc::Sender<AttemptProgress>,
 }
 
-specs::collections!(Engine: children.lock());
+specs::collections!(Supervisors: children.lock());
 
 /// Children of this process that are not orphans of a supervisor.
 #[derive(Debug, Default)]
@@ -194,7 +194,7 @@ struct IdleSupervisor {
     since: Instant,
 }
 
-impl Engine {
+impl Supervisors {
     /// # Errors
     /// This process cannot become a child subreaper.
     pub(crate) fn new(
@@ -232,11 +232,11 @@ impl Engine {
         download: Option<Download>,
     ) -> watch::Sender<SupervisorOrders> {
         let (sender, receiver) = watch::channel(assignment.orders.clone());
-        let engine = self.clone();
+        let supervisors = self.clone();
         self.env.spawn(async move {
             let lease = assignment.lease;
-            let exit = engine.run_attempt(assignment, download, receiver).await;
-            engine.send_progress(AttemptProgress::Ended { lease, exit }).await;
+            let exit = supervisors.run_attempt(assignment, download, receiver).await;
+            supervisors.send_progress(AttemptProgress::Ended { lease, exit }).await;
         });
         sender
     }
@@ -244,12 +244,13 @@ impl Engine {
     /// Follows an attempt that an earlier process of this agent started.
     pub(crate) fn adopt(&self, adopted: AdoptedSupervisor) -> watch::Sender<SupervisorOrders> {
         let (sender, receiver) = watch::channel(adopted.attendance.orders);
-        let engine = self.clone();
+        let supervisors = self.clone();
         let AdoptedSupervisor { lease, socket, inbox, process, .. } = adopted;
         self.env.spawn(async move {
-            let connection = AgentSocket { env: engine.env.clone(), socket, receiver, inbox };
-            let exit = engine.follow(lease, connection, SupervisorProcess::Adopted(process)).await;
-            engine.send_progress(AttemptProgress::Ended { lease, exit }).await;
+            let connection = AgentSocket { env: supervisors.env.clone(), socket, receiver, inbox };
+            let exit =
+                supervisors.follow(lease, connection, SupervisorProcess::Adopted(process)).await;
+            supervisors.send_progress(AttemptProgress::Ended { lease, exit }).await;
         });
         sender
     }
@@ -347,18 +348,18 @@ impl Engine {
 
     /// Adds a supervisor to the idle pool, for an attempt that may start soon.
     fn park(&self, socket: UnixStream, child: Child) {
-        let engine = self.clone();
+        let supervisors = self.clone();
         let pid = child.id();
         let since = self.env.clock.now();
         self.idle.lock().push(IdleSupervisor { socket, child, since });
         self.env.spawn(async move {
-            engine.env.sleep(IDLE_SPAN).await;
-            let due: Vec<_> = engine
+            supervisors.env.sleep(IDLE_SPAN).await;
+            let due: Vec<_> = supervisors
                 .idle
                 .lock()
                 .extract_if(.., |idle| idle.child.id() == pid && idle.since == since)
                 .collect();
-            engine.stop_supervisors(due).await;
+            supervisors.stop_supervisors(due).await;
         });
     }
 

@@ -7,8 +7,9 @@ use fabric_quic::env::Env;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 
-use super::start_problem;
-use crate::engines::temporary::{self, Allocation, NodeOptions, TemporaryOptions, variable};
+use crate::engines::allocation::{Allocation, NodeOptions, TemporaryOptions, variable};
+use crate::engines::slurm::start_problem;
+use crate::engines::temporary;
 
 /// `time_left` is as `squeue` prints it.
 ///
