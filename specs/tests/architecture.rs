@@ -116,12 +116,53 @@ const CRATES: &[Rule] = &[
     Rule { path: "gpu-agent/emulator", may_use: &[], kind: Kind::Shell },
     Rule { path: "gpu-agent/xtask", may_use: &[], kind: Kind::Shell },
     Rule {
-        path: "gpu-agent/daemon",
-        // The emulator as a file that the program carries, and in tests: it stands in for the driver.
+        path: "gpu-agent/machine",
+        may_use: &["specs", "fabric/quic", "fabric/daemon"],
+        kind: Kind::Shell,
+    },
+    Rule {
+        path: "gpu-agent/gpu",
+        may_use: &["specs", "gpu-agent/core", "gpu-agent/machine", "fabric/quic"],
+        kind: Kind::Shell,
+    },
+    Rule {
+        path: "gpu-agent/attempts",
         may_use: &[
             "specs",
             "federation/slurm",
             "gpu-agent/core",
+            "gpu-agent/machine",
+            "gpu-agent/gpu",
+            "fabric/quic",
+            "fabric/daemon",
+            "fabric/files",
+        ],
+        kind: Kind::Shell,
+    },
+    Rule {
+        path: "gpu-agent/engines",
+        may_use: &[
+            "specs",
+            "federation/slurm",
+            "gpu-agent/core",
+            "gpu-agent/machine",
+            "gpu-agent/gpu",
+            "gpu-agent/attempts",
+            "fabric/quic",
+            "fabric/daemon",
+        ],
+        kind: Kind::Shell,
+    },
+    Rule {
+        path: "gpu-agent/daemon",
+        // The emulator as a file that the program carries, and in tests: it stands in for the driver.
+        may_use: &[
+            "specs",
+            "gpu-agent/core",
+            "gpu-agent/machine",
+            "gpu-agent/gpu",
+            "gpu-agent/attempts",
+            "gpu-agent/engines",
             "gpu-agent/emulator",
             // In tests.
             "federation/harness",
@@ -168,7 +209,8 @@ const SIMULATOR_MAY_USE: &[&str] =
 /// Outside crates whose names stay in one place: crate, the manifests and the sources that may
 /// name it, by the beginning of their path.
 const CONFINED: &[(&str, &str, &str)] = &[
-    ("cudarc", "gpu-agent/daemon", "gpu-agent/daemon/src/gpu/burn_in/cuda"),
+    ("cudarc", "gpu-agent/gpu", "gpu-agent/gpu/src/burn_in/cuda"),
+    ("kube", "gpu-agent/engines", "gpu-agent/engines/src/kubernetes"),
     ("openraft", "federation/raft", "federation/raft/src/"),
     ("openraft-rt-tokio", "federation/raft", "federation/raft/src/"),
     ("quinn", "fabric/quic", "fabric/quic/"),
@@ -179,6 +221,7 @@ const CONFINED: &[(&str, &str, &str)] = &[
 const LAYERS: &[(&str, &[&str])] = &[
     ("federation/state/src/", &["state", "command", "rules", "apply"]),
     ("federation/core/src/", &["leader", "view"]),
+    ("gpu-agent/daemon/src/", &["metrics", "node", "link", "output", "agent", "hollow", "engines"]),
 ];
 
 /// Its planted cases name what others may not.

@@ -31,8 +31,9 @@ fn every_metric_is_described() {
         "federation/controller/src/timings.rs",
         "federation/web/src/apps/metrics.rs",
         "gpu-agent/daemon/src/metrics.rs",
-        "gpu-agent/daemon/src/metrics/gpu_exporter.rs",
-        "gpu-agent/daemon/src/metrics/inputs.rs",
+        "gpu-agent/gpu/src/metrics.rs",
+        "gpu-agent/gpu/src/metrics/exporter.rs",
+        "gpu-agent/attempts/src/input_metrics.rs",
         "gpu-agent/daemon/src/metrics/node_health.rs",
     ];
     let defined: BTreeSet<String> =
@@ -59,7 +60,7 @@ fn the_states_of_reserved_gpus_are_described_as_exported() {
 
 #[test]
 fn every_variable_of_a_task_is_described() {
-    let source = read("gpu-agent/daemon/src/attempt/supervisor/environment.rs");
+    let source = read("gpu-agent/attempts/src/supervisor/environment.rs");
     let literals = source.split('"').skip(1).step_by(2);
     let defined: BTreeSet<&str> =
         literals.filter(|word| word.starts_with(|c: char| c.is_ascii_uppercase())).collect();

@@ -6,30 +6,29 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use fabric_quic::env::Env;
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_attempts::image::stores::ImageStores;
+use gpu_agent_attempts::isolation::container::host::ContainerHost;
+use gpu_agent_attempts::isolation::isolator::{Isolator, IsolatorSetup};
+use gpu_agent_attempts::probe::ProbePlanner;
+use gpu_agent_attempts::{directory_tree, namespace};
+use gpu_agent_gpu::device_files;
+use gpu_agent_gpu::inventory::{self, Gpus};
+use gpu_agent_machine::data_dir::config::Config;
+use gpu_agent_machine::network::host_name;
+use gpu_agent_machine::{THIS_PROGRAM, error, facts};
 use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
 use specs::fault::Fault;
 use specs::id::NodeId;
 
-use crate::attempt::files::Attempts;
-use crate::attempt::image::stores::ImageStores;
-use crate::attempt::isolation::container::host::ContainerHost;
-use crate::attempt::isolation::isolator::{Isolator, IsolatorSetup};
-use crate::attempt::probe::ProbePlanner;
-use crate::attempt::{directory_tree, namespace};
-use crate::data_dir::config::Config;
-use crate::gpu::device_files;
-use crate::gpu::inventory::{self, Gpus};
 use crate::link::enrol;
 use crate::node::check::Machine;
 use crate::node::check::finding::{CheckLevel, CheckResult};
 use crate::node::check::routes::{EnrolledNode, SiteAccess};
 use crate::node::check::sandbox::SandboxChecks;
 use crate::node::check::system::ProcessLimits;
-use crate::node::facts;
-use crate::node::network::host_name;
 use crate::start::AgentOptions;
-use crate::{THIS_PROGRAM, error};
 
 const SCRATCH: &str = ".spillway-check";
 

@@ -8,22 +8,22 @@ use std::thread;
 use std::time::Duration;
 
 use fabric_quic::env::Env;
+use gpu_agent_attempts::cleanup::remove_cgroups;
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_attempts::isolation::network::forwarding::restore_forwarding;
+use gpu_agent_attempts::job_files::LEAVE_SPAN;
+use gpu_agent_attempts::protocol::{
+    Attendance, End, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
+};
+use gpu_agent_attempts::supervisor::evicted;
+use gpu_agent_machine::data_dir::agent_lifetime::{DataDir, Orphans};
+use gpu_agent_machine::data_dir::config::Config;
 use rustix::process::{Pid, Signal, kill_process};
 use specs::fault::{Fault, FaultCode};
 use specs::job::GRACE_MAX;
 use specs::unit::Millis;
 
 use crate::agent::{FAREWELL_SPAN, OUTPUT_SPAN};
-use crate::attempt::cleanup::remove_cgroups;
-use crate::attempt::files::Attempts;
-use crate::attempt::isolation::network::forwarding::restore_forwarding;
-use crate::attempt::job_files::LEAVE_SPAN;
-use crate::attempt::protocol::{
-    Attendance, End, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
-};
-use crate::attempt::supervisor::evicted;
-use crate::data_dir::agent_lifetime::{DataDir, Orphans};
-use crate::data_dir::config::Config;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_SPAN: Duration = Duration::from_secs(2);

@@ -33,6 +33,7 @@ use fabric_quic::short_report::LastExchange;
 use fabric_quic::verify::Expect;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use gpu_agent_machine::error;
 use parking_lot::Mutex;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
@@ -44,7 +45,6 @@ use specs::wire::join::ADDRESSES_MAX;
 use specs::wire::method::Method;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::error;
 use spread::Spread;
 
 /// The time limit of a report, over all controllers that it is sent to.

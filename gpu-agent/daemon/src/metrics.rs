@@ -10,6 +10,10 @@ use std::time::Duration;
 use fabric_daemon::collection_gauge::CollectionGauge;
 use fabric_daemon::metrics_port;
 use fabric_quic::env::Env;
+use gpu_agent_attempts::input_metrics::InputMetrics;
+use gpu_agent_gpu::inventory::Gpus;
+use gpu_agent_gpu::metrics::GpuMetrics;
+use gpu_agent_machine::credentials::SharedCredentials;
 use prometheus::process_collector::ProcessCollector;
 use prometheus::{Gauge, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
 use specs::collection_sizes::Collections;
@@ -17,10 +21,6 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{Incarnation, NodeId};
 use specs::unit::Instant;
 
-use crate::attempt::input_metrics::InputMetrics;
-use crate::credentials::SharedCredentials;
-use crate::gpu::inventory::Gpus;
-use crate::gpu::metrics::GpuMetrics;
 use crate::metrics::node_health::NodeHealthMetrics;
 
 /// The agent's metrics. Cheap to clone.

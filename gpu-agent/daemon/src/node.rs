@@ -1,10 +1,8 @@
-//! The node as a whole: its attributes, its checks, rebooting it, and removing it from its site.
+//! The node as a whole: its checks, its registration, and rebooting it.
 
 pub(crate) mod check;
-pub(crate) mod facts;
 pub(crate) mod health_command;
 pub(crate) mod infiniband;
-pub(crate) mod network;
 pub(crate) mod network_check;
 pub(crate) mod operator_command;
 pub(crate) mod reboot;

@@ -10,14 +10,14 @@
 use std::path::Path;
 
 use fabric_quic::env::Env;
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_machine::data_dir::agent_lifetime::{DataDir, Orphans, end_all};
+use gpu_agent_machine::data_dir::config::Config;
+use gpu_agent_machine::process_table;
 use rustix::process::geteuid;
 use specs::fault::{Fault, FaultCode};
 use tokio::net::UnixStream;
 
-use crate::attempt::files::Attempts;
-use crate::attempt::process_table;
-use crate::data_dir::agent_lifetime::{DataDir, Orphans, end_all};
-use crate::data_dir::config::Config;
 use crate::link::enrol;
 
 /// Kills the processes from other directories of this node, before a new lifetime begins.

@@ -1,8 +1,6 @@
-//! The output of tasks: reading it, uploading it, and deleting it when the disk is full.
+//! Uploads the output of tasks to their jobs' homes.
 
-pub(crate) mod disk_cleanup;
 mod follower;
-pub(crate) mod logs;
 mod segments;
 mod streams;
 mod tails;

@@ -8,33 +8,34 @@ use std::sync::Arc;
 use fabric_daemon::systemd;
 use fabric_quic::env::Env;
 use fabric_quic::token::Token;
+use gpu_agent_attempts::adopt::{Takeover, adopt};
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_attempts::input_cache::options::InputCacheOptions;
+use gpu_agent_attempts::isolation::container::host::ContainerOptions;
+use gpu_agent_attempts::supervisors::SelfLauncher;
+use gpu_agent_engines::allocation::{Allocation, ENROL_SPAN};
+use gpu_agent_engines::slurm::start_problem;
+use gpu_agent_gpu::health::HealthOptions;
+use gpu_agent_gpu::inventory;
+use gpu_agent_machine::data_dir::agent_lifetime::DataDir;
+use gpu_agent_machine::data_dir::config::{Config, Declared, check_declared};
+use gpu_agent_machine::error;
+use gpu_agent_machine::facts::{self, Attribute, Topology};
+use gpu_agent_machine::network::host_name;
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
 use specs::isolation::RunAs;
 use specs::wire::join::ADDRESSES_MAX;
 
 use crate::agent::Agent;
-use crate::attempt::adopt::{Takeover, adopt};
-use crate::attempt::files::Attempts;
-use crate::attempt::input_cache::options::InputCacheOptions;
-use crate::attempt::isolation::container::host::ContainerOptions;
-use crate::attempt::supervisors::SelfLauncher;
-use crate::data_dir::agent_lifetime::DataDir;
-use crate::data_dir::config::{Config, Declared, check_declared};
-use crate::engines::allocation::{Allocation, ENROL_SPAN};
-use crate::engines::slurm::start_problem;
-use crate::gpu::health::HealthOptions;
-use crate::gpu::inventory;
 use crate::leave;
 use crate::link::enrol;
 use crate::link::node_rename;
-use crate::node::facts::{self, Attribute, Topology};
 use crate::node::health_command::HealthCheckOptions;
 use crate::node::infiniband::InfinibandOptions;
-use crate::node::network::host_name;
 use crate::node::network_check::NetworkCommand;
 use crate::node::reboot::RebootOptions;
-use crate::{error, other_agents};
+use crate::other_agents;
 
 /// How an agent is started.
 #[derive(Debug, Clone)]

@@ -9,14 +9,14 @@ use crate::fault::{Fault, UnitKind};
 use crate::machine::{Launch, Pinned};
 use crate::ptx::Module;
 
-const MEMORY: &str = include_str!("../../daemon/kernels/ptx/memory.ptx");
-const UNITS: &str = include_str!("../../daemon/kernels/ptx/units.ptx");
-const TENSOR: &str = include_str!("../../daemon/kernels/ptx/tensor.ptx");
-const TENSOR_FP8: &str = include_str!("../../daemon/kernels/ptx/tensor_fp8.ptx");
-const CACHES: &str = include_str!("../../daemon/kernels/ptx/caches.ptx");
-const CONSTANT: &str = include_str!("../../daemon/kernels/ptx/constant.ptx");
-const MMA_SM120A: &str = include_str!("../../daemon/kernels/ptx/mma_sm120a.ptx");
-const GOLDEN: &str = include_str!("../../daemon/kernels/ptx/golden.ptx");
+const MEMORY: &str = include_str!("../../gpu/kernels/ptx/memory.ptx");
+const UNITS: &str = include_str!("../../gpu/kernels/ptx/units.ptx");
+const TENSOR: &str = include_str!("../../gpu/kernels/ptx/tensor.ptx");
+const TENSOR_FP8: &str = include_str!("../../gpu/kernels/ptx/tensor_fp8.ptx");
+const CACHES: &str = include_str!("../../gpu/kernels/ptx/caches.ptx");
+const CONSTANT: &str = include_str!("../../gpu/kernels/ptx/constant.ptx");
+const MMA_SM120A: &str = include_str!("../../gpu/kernels/ptx/mma_sm120a.ptx");
+const GOLDEN: &str = include_str!("../../gpu/kernels/ptx/golden.ptx");
 const PATTERNS: [&str; 5] = ["address", "random", "walk", "checker", "modulo"];
 const SMS: u32 = 4;
 const BLOCKS: u32 = SMS * 8;
@@ -361,8 +361,8 @@ fn a_slow_sm_takes_more_cycles() {
 #[test]
 fn unsupported_targets_are_refused_by_name() {
     let files = [
-        (include_str!("../../daemon/kernels/ptx/wgmma_sm90a.ptx"), "sm_90a"),
-        (include_str!("../../daemon/kernels/ptx/tcgen05_sm100a.ptx"), "sm_100a"),
+        (include_str!("../../gpu/kernels/ptx/wgmma_sm90a.ptx"), "sm_90a"),
+        (include_str!("../../gpu/kernels/ptx/tcgen05_sm100a.ptx"), "sm_100a"),
     ];
     for (text, target) in files {
         let error = Module::load(text).err().unwrap();

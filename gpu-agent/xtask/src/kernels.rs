@@ -110,7 +110,7 @@ const KERNELS: &[Kernel] = &[
 /// # Errors
 /// A tool is unavailable, a kernel fails a check, or (with `check`) a file is out of date.
 pub(crate) fn run(root: &Path, check: bool) -> Result<()> {
-    let folder = root.join("gpu-agent/daemon/kernels");
+    let folder = root.join("gpu-agent/gpu/kernels");
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
     let work = target.join("kernels");
     fs::create_dir_all(&work).with_context(|| format!("cannot make {}", work.display()))?;

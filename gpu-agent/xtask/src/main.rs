@@ -1,4 +1,4 @@
-//! `cargo xtask kernels`: compiles `gpu-agent/daemon/kernels` to the PTX that is checked in, or
+//! `cargo xtask kernels`: compiles `gpu-agent/gpu/kernels` to the PTX that is checked in, or
 //! checks that this PTX is up to date.
 //!
 //! ```text

@@ -3,7 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use fabric_quic::env::Env;
+use gpu_agent_attempts::adopt::Takeover;
 use gpu_agent_core::Runner;
+use gpu_agent_gpu::inventory::{Driver, Gpus};
+use gpu_agent_machine::data_dir::agent_lifetime::{self, AgentLifetime, DataDir};
+use gpu_agent_machine::data_dir::config::Config;
 use specs::codec::OrDefault;
 use specs::fault::Fault;
 use specs::id::{GpuIndex, Incarnation, NodeId};
@@ -11,10 +15,6 @@ use specs::isolation::NodeIsolation;
 use specs::unit::Instant;
 use specs::wire::agent::{AttemptReport, Cause, Inventory, NodeFacts, NodeTrouble};
 
-use crate::attempt::adopt::Takeover;
-use crate::data_dir::agent_lifetime::{self, AgentLifetime, DataDir};
-use crate::data_dir::config::Config;
-use crate::gpu::inventory::{Driver, Gpus};
 use crate::link::{Link, node_rename};
 use crate::metrics::Metrics;
 use crate::node;

@@ -1,6 +1,8 @@
 //! Repeats the checks of `gpu-agent check` in the background, for `federation doctor`.
 
 use fabric_quic::env::Env;
+use gpu_agent_attempts::probe::ProbePlanner;
+use gpu_agent_machine::credentials::SharedCredentials;
 use specs::gpu::InventorySource;
 use specs::id::GpuIndex;
 use specs::job::JobFeature;
@@ -9,8 +11,6 @@ use specs::wire::node::NodeFinding;
 use tokio::sync::mpsc;
 
 use super::local_node::LocalNode;
-use crate::attempt::probe::ProbePlanner;
-use crate::credentials::SharedCredentials;
 use crate::link::spread::Spread;
 use crate::node::check::Machine;
 use crate::node::check::finding::CheckResult;

@@ -5,7 +5,18 @@ use std::io;
 use std::sync::Arc;
 
 use fabric_quic::env::Env;
+use gpu_agent_attempts::adopt::AdoptedSupervisor;
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_attempts::image::stores::ImageStores;
+use gpu_agent_attempts::isolation::container::host::{ContainerHost, ContainerOptions};
+use gpu_agent_attempts::isolation::isolator::Isolator;
+use gpu_agent_attempts::job_files::download::Download;
+use gpu_agent_attempts::probe::ProbePlanner;
+use gpu_agent_attempts::protocol::{Assignment, Attendance, End, SupervisorOrders};
+use gpu_agent_attempts::supervisor::evicted;
+use gpu_agent_attempts::supervisors::{AttemptProgress, Launcher, Supervisors};
 use gpu_agent_core::ProbeTarget;
+use gpu_agent_machine::process_table::Marks;
 use specs::gpu::GpuInfo;
 use specs::id::{GpuIndex, LeaseId};
 use specs::isolation::NodeIsolation;
@@ -19,17 +30,6 @@ use tokio::sync::{mpsc, watch};
 
 use super::local_node::LocalNode;
 use super::priority;
-use crate::attempt::adopt::AdoptedSupervisor;
-use crate::attempt::files::Attempts;
-use crate::attempt::image::stores::ImageStores;
-use crate::attempt::isolation::container::host::{ContainerHost, ContainerOptions};
-use crate::attempt::isolation::isolator::Isolator;
-use crate::attempt::job_files::download::Download;
-use crate::attempt::probe::ProbePlanner;
-use crate::attempt::process_table::Marks;
-use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
-use crate::attempt::supervisor::evicted;
-use crate::attempt::supervisors::{AttemptProgress, Launcher, Supervisors};
 
 const PROGRESS_QUEUE: usize = 64;
 

@@ -1,8 +1,7 @@
 //! When the agent of a temporary node exits.
 
+use gpu_agent_engines::allocation::{Allocation, EXPIRY_MARGIN};
 use specs::unit::{Instant, Millis};
-
-use crate::engines::allocation::{Allocation, EXPIRY_MARGIN};
 
 /// An agent with nothing to run or to deliver exits after this long without orders.
 const ORPHAN_SPAN: Millis = Millis(900_000);
@@ -65,8 +64,9 @@ impl TemporaryNode {
 
 #[cfg(test)]
 mod tests {
+    use gpu_agent_engines::EntryPoints;
+
     use super::*;
-    use crate::engines::EntryPoints;
 
     #[test]
     fn an_agent_stays_while_it_has_work_or_output() {

@@ -12,6 +12,12 @@ use fabric_quic::env::Env;
 use fabric_quic::token::Token;
 use gpu_agent_core::Runner;
 use gpu_agent_core::allocations::{Allocations, Submission};
+use gpu_agent_engines::{Cluster, RequestNames};
+use gpu_agent_machine::data_dir::agent_lifetime::{self, DataDir};
+use gpu_agent_machine::data_dir::config::Config;
+use gpu_agent_machine::error;
+use gpu_agent_machine::facts::Attribute;
+use gpu_agent_machine::network::host_name;
 use parking_lot::Mutex;
 use specs::codec::{Message, OrDefault};
 use specs::fault::{Fault, FaultCode};
@@ -23,17 +29,12 @@ use specs::wire::engine::{ENGINE_ATTRIBUTE, EngineAdvice, EngineDescription, Eng
 use specs::wire::image::ContainerSupport;
 use tokio::sync::Notify;
 
-use super::{Cluster, RequestNames};
 use crate::agent::reporter::Reporter;
-use crate::data_dir::agent_lifetime::{self, DataDir};
-use crate::data_dir::config::Config;
 use crate::link::certificate_renewal;
 use crate::link::connect::{Connected, connect};
 use crate::link::enrol;
 use crate::metrics::Metrics;
-use crate::node::facts::Attribute;
-use crate::node::network::host_name;
-use crate::{error, node};
+use crate::node;
 
 /// The pause after a listing is at least this many times its duration, up to [`SLOW_PAUSE_MAX`].
 const SLOW_PAUSE_FACTOR: u64 = 4;

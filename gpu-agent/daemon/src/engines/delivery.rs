@@ -12,7 +12,16 @@ use std::sync::Arc;
 
 use fabric_daemon::beside;
 use fabric_quic::env::Env;
+use gpu_agent_attempts::directory_tree;
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_attempts::input_cache::InputCacheSetup;
+use gpu_agent_attempts::input_cache::options::InputCacheOptions;
+use gpu_agent_attempts::job_files::{FileOrdersOfNode, JobFiles};
+use gpu_agent_attempts::output::logs::{LogIndex, Logs};
 use gpu_agent_core::Runner;
+use gpu_agent_machine::data_dir::agent_lifetime::{self, DataDir};
+use gpu_agent_machine::data_dir::config::Config;
+use gpu_agent_machine::error;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::HeartbeatSeq;
@@ -21,23 +30,15 @@ use specs::wire::agent::{Cause, Ending, NodeOrders, NodeReport, NodeTrouble, Out
 use specs::wire::engine::DeliveryOrder;
 use tokio::sync::Notify;
 
-pub use super::delivery_options::DeliveryOptions;
 use crate::agent::reporter::Reporter;
-use crate::attempt::directory_tree;
-use crate::attempt::files::Attempts;
-use crate::attempt::input_cache::InputCacheSetup;
-use crate::attempt::input_cache::options::InputCacheOptions;
-use crate::attempt::job_files::{FileOrdersOfNode, JobFiles};
-use crate::data_dir::agent_lifetime::{self, DataDir};
-use crate::data_dir::config::Config;
 use crate::link::certificate_renewal;
 use crate::link::connect::{Connected, connect};
 use crate::link::service::JobServices;
 use crate::metrics::Metrics;
+use crate::node;
 use crate::node::registration;
-use crate::output::logs::{LogIndex, Logs};
 use crate::output::upload::Uploader;
-use crate::{error, node};
+pub use gpu_agent_engines::delivery::DeliveryOptions;
 
 /// An attempt without an exit is reported as lost only after this time. The leader usually ends it
 /// before, with the cluster's reason.

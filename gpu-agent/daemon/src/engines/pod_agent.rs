@@ -4,11 +4,13 @@ use std::env;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fabric_quic::env::Env;
+use gpu_agent_engines::allocation::{Allocation, NodeOptions, TemporaryOptions, variable};
+use gpu_agent_engines::kubernetes::pod::{
+    ADDRESS_VARIABLE, MACHINE_VARIABLE, NAME_VARIABLE, TERMINATION_TEXT,
+};
 use specs::fault::{Fault, FaultCode};
 use specs::job::pod::{AGENT_FOLDER, INDEX_VARIABLE};
 
-use super::allocation::{Allocation, NodeOptions, TemporaryOptions, variable};
-use super::kubernetes::pod::{ADDRESS_VARIABLE, MACHINE_VARIABLE, NAME_VARIABLE, TERMINATION_TEXT};
 use super::temporary;
 
 /// # Errors

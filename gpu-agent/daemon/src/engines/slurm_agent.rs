@@ -4,11 +4,11 @@ use std::env;
 use std::path::PathBuf;
 
 use fabric_quic::env::Env;
+use gpu_agent_engines::allocation::{Allocation, NodeOptions, TemporaryOptions, variable};
+use gpu_agent_engines::slurm::start_problem;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 
-use crate::engines::allocation::{Allocation, NodeOptions, TemporaryOptions, variable};
-use crate::engines::slurm::start_problem;
 use crate::engines::temporary;
 
 /// `time_left` is as `squeue` prints it.

@@ -7,16 +7,16 @@ use std::path::Path;
 
 use fabric_daemon::beside;
 use fabric_quic::env::Env;
+use gpu_agent_attempts::isolation::container::host::ContainerOptions;
+use gpu_agent_engines::allocation::{ENROL_SPAN, TemporaryOptions};
+use gpu_agent_engines::node_folders::{self, SCRATCH_STEM};
+use gpu_agent_gpu::health::HealthOptions;
+use gpu_agent_machine::facts::Attribute;
 use specs::fault::{Fault, FaultCode};
 use specs::isolation::RunAs;
 use specs::unit::Millis;
 use specs::wire::engine::{ALLOCATION_ATTRIBUTE, MACHINE_ATTRIBUTE};
 
-use super::allocation::{ENROL_SPAN, TemporaryOptions};
-use super::node_folders::{self, SCRATCH_STEM};
-use crate::attempt::isolation::container::host::ContainerOptions;
-use crate::gpu::health::HealthOptions;
-use crate::node::facts::Attribute;
 use crate::node::reboot::RebootOptions;
 use crate::start::{self, AgentEnd, AgentOptions, Departure};
 

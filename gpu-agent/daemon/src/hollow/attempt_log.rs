@@ -6,13 +6,12 @@ use std::io::Write;
 use std::path::Path;
 
 use gpu_agent_core::KnownAttempt;
+use gpu_agent_machine::error;
 use serde_json::{Value, json};
 use specs::fault::Fault;
 use specs::id::{LeaseId, NodeId};
 use specs::unit::Instant;
 use specs::wire::agent::{Ending, Launch};
-
-use crate::error;
 
 /// Records nothing without a file.
 pub(super) struct AttemptLog(Option<File>);

@@ -9,6 +9,7 @@ use fabric_quic::backoff::Backoff;
 use fabric_quic::env::{BoxFuture, Env};
 use fabric_quic::service::{Request, Service};
 use gpu_agent_core::KnownAttempt;
+use gpu_agent_machine::error;
 use parking_lot::Mutex;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
@@ -20,7 +21,6 @@ use specs::wire::output::{NodeOutput, OutputPiece, OutputTail};
 use tokio::sync::Notify;
 
 use super::command::HollowCommand;
-use crate::error;
 use crate::link::Link;
 
 /// The number of ended attempts whose output a node can still serve.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use gpu_agent_machine::error;
 use serde_json::{Value, json};
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
@@ -22,7 +23,6 @@ use tokio::sync::mpsc;
 use super::action::HollowAction;
 use super::fleet::Fleet;
 use super::status::NodeStatus;
-use crate::error;
 
 const REQUEST_BYTES_MAX: u64 = 1_024;
 const REQUEST_SPAN: Millis = Millis(5_000);

@@ -7,14 +7,13 @@ use fabric_quic::env::Env;
 use gpu_agent_core::Runner;
 use gpu_agent_core::burn_in::measured::{self, Compared, Measured, RECIPE};
 use gpu_agent_core::health::{Evidence, Health, KeptHealth, Policy};
+use gpu_agent_gpu::health::proof::{self, Signer};
 use specs::codec::OrDefault;
 use specs::gpu::measure::{ComparisonGroup, Digests};
 use specs::gpu::{BurnInResult, BurnInTier, GpuClass, GpuInfo, GpuReport, InventorySource};
 use specs::id::{GpuIndex, NodeId, SiteId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Inventory, NodeFacts};
-
-use crate::gpu::health::proof::{self, Signer};
 
 const PRODUCT: &str = "NVIDIA B200";
 const CLASS: &str = "b200";

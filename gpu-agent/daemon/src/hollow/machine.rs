@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use fabric_quic::env::PoweredEnv;
 use fabric_quic::pki::KeyRequest;
+use gpu_agent_machine::error;
 use specs::fault::Fault;
 use specs::id::NodeId;
 use tokio::sync::mpsc;
@@ -12,7 +13,6 @@ use super::action::HollowAction;
 use super::agent::{HollowAgent, HollowDisk};
 use super::fleet::Fleet;
 use super::status::NodeStatus;
-use crate::error;
 use crate::link::enrol;
 use crate::link::spread::Spread;
 

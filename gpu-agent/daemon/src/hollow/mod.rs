@@ -23,12 +23,12 @@ use std::sync::Arc;
 use fabric_quic::env::Env;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use gpu_agent_machine::error;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::error;
 use crate::link::enrol;
 use crate::metrics::Metrics;
 pub use action::HollowAction;

@@ -6,6 +6,10 @@ use std::sync::Arc;
 
 use fabric_daemon::beside;
 use fabric_files::protocol::call;
+use gpu_agent_attempts::account_cache::AccountCaches;
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_attempts::input_cache::InputCache;
+use gpu_agent_machine::error;
 use specs::fault::Fault;
 use specs::id::SiteId;
 use specs::job::files::FolderId;
@@ -15,10 +19,6 @@ use specs::wire::method::Method;
 use specs::wire::store::PAGE_FOLDERS_MAX;
 
 use super::Link;
-use crate::attempt::account_cache::AccountCaches;
-use crate::attempt::files::Attempts;
-use crate::attempt::input_cache::InputCache;
-use crate::error;
 
 /// The least pause after a failure. The first checks of a site's nodes are spread over it too.
 const RETRY_PAUSE: Millis = Millis(20_000);

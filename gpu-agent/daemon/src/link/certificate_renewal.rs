@@ -7,12 +7,12 @@ use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use fabric_quic::renew::{ask, ask_late, is_due};
+use gpu_agent_machine::credentials::SharedCredentials;
+use gpu_agent_machine::data_dir::config::Config;
+use gpu_agent_machine::error;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 
-use crate::credentials::SharedCredentials;
-use crate::data_dir::config::Config;
-use crate::error;
 use crate::link::Link;
 use crate::link::enrol::{self, IDENTITY, directory};
 

@@ -8,6 +8,7 @@ use fabric_quic::endpoint::{Endpoint, EndpointConfig};
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use fabric_quic::trust::TrustStore;
+use gpu_agent_machine::data_dir::config::Config;
 use specs::fault::{Fault, FaultCode};
 use specs::text::error_chain;
 use tokio::sync::Notify;
@@ -16,7 +17,6 @@ use super::Link;
 use super::revocations::Revocations;
 use super::service::{AgentService, JobServices};
 use super::spread::Spread;
-use crate::data_dir::config::Config;
 
 /// The file that caches the addresses at which host names were last reached.
 const NAMES_FILE: &str = "addresses";

@@ -18,6 +18,10 @@ use fabric_quic::service::NoService;
 use fabric_quic::token::{Token, TokenKind};
 use fabric_quic::trust::TrustStore;
 use fabric_quic::verify::Expect;
+use gpu_agent_machine::data_dir::agent_lifetime::DataDir;
+use gpu_agent_machine::data_dir::config::{Config, Declared};
+use gpu_agent_machine::error;
+use gpu_agent_machine::facts::Topology;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
@@ -27,11 +31,7 @@ use specs::unit::Millis;
 use specs::wire::join::EnrolAccept;
 use specs::wire::method::Method;
 
-use crate::data_dir::agent_lifetime::DataDir;
-use crate::data_dir::config::{Config, Declared};
-use crate::error;
 use crate::link::spread::Spread;
-use crate::node::facts::Topology;
 
 /// The file stems of a node's identity.
 pub(crate) const IDENTITY: &str = "agent";

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use fabric_quic::connection::CallError;
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_attempts::job_calls::JobCallAnswer;
+use gpu_agent_attempts::protocol::Inbox;
+use gpu_agent_machine::error;
 use specs::codec::Message;
 use specs::fault::Fault;
 use specs::unit::Millis;
@@ -14,10 +18,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::Link;
-use crate::attempt::files::Attempts;
-use crate::attempt::job_calls::JobCallAnswer;
-use crate::attempt::protocol::Inbox;
-use crate::error;
 
 /// The pause after the socket has failed, as it does on a full disk.
 const RETRY_PAUSE: Millis = Millis(1_000);

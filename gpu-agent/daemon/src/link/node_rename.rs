@@ -10,16 +10,16 @@ use fabric_quic::connection::CallError;
 use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
 use fabric_quic::pki::Credentials;
+use gpu_agent_machine::data_dir::agent_lifetime::DataDir;
+use gpu_agent_machine::data_dir::atomic_file;
+use gpu_agent_machine::data_dir::config::Config;
+use gpu_agent_machine::error;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Incarnation, NodeId};
 use specs::wire::method::Method;
 use specs::wire::node::{NameQuery, NewName};
 
-use crate::data_dir::agent_lifetime::DataDir;
-use crate::data_dir::atomic_file;
-use crate::data_dir::config::Config;
-use crate::error;
 use crate::link::enrol::{self, IDENTITY};
 use crate::link::{Link, REPORT_DEADLINE};
 

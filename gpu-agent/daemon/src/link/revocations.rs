@@ -8,12 +8,12 @@ use std::sync::Arc;
 use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
 use fabric_quic::trust::{TrustStore, revocation};
+use gpu_agent_machine::data_dir::atomic_file;
 use specs::codec::Message;
 use specs::id::SiteId;
 use specs::wire::method::Method;
 use specs::wire::revocation::{HeldList, OrdersTrailer, ReportTrailer, SignedUpdate};
 
-use crate::data_dir::atomic_file;
 use crate::link::Link;
 
 /// The file in the agent's directory.

@@ -8,14 +8,13 @@ use fabric_quic::env::BoxFuture;
 use fabric_quic::identity::Identity;
 use fabric_quic::lane::Lane;
 use fabric_quic::service::{Request, Service};
+use gpu_agent_attempts::output::logs::Logs;
+use gpu_agent_attempts::session::AgentSessions;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::wire::agent::Wakeup;
 use specs::wire::method::Method;
 use tokio::sync::{Notify, mpsc};
-
-use crate::output::logs::Logs;
-use crate::session::AgentSessions;
 
 /// The access to the attempts of a node. An engine has none.
 pub(crate) struct JobServices {

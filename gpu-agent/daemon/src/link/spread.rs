@@ -5,10 +5,9 @@ use std::fs;
 use std::path::Path;
 
 use fabric_quic::backoff::Backoff;
+use gpu_agent_machine::data_dir::atomic_file;
 use specs::fault::Fault;
 use specs::unit::{Millis, Timestamp};
-
-use crate::data_dir::atomic_file;
 
 /// The file in the agent's directory. It holds milliseconds.
 const FILE: &str = "spread";

@@ -14,10 +14,10 @@ use std::path::PathBuf;
 
 use fabric_daemon::beside;
 use fabric_quic::env::Env;
+use gpu_agent_gpu::driver_failure::DriverFailure;
+use gpu_agent_gpu::inventory::Gpus;
 use specs::isolation::network::NodeNetwork;
 
-use crate::gpu::driver_failure::DriverFailure;
-use crate::gpu::inventory::Gpus;
 use finding::{CheckLevel, CheckResult};
 use routes::SiteAccess;
 use sandbox::SandboxChecks;

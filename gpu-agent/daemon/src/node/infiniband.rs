@@ -9,11 +9,11 @@ use std::thread;
 use std::time::Duration;
 
 use gpu_agent_core::infiniband::{COUNTERS, PortSample, PortWatch, describe_fault};
+use gpu_agent_machine::data_dir::{agent_lifetime, atomic_file};
 use specs::codec::Message;
 use specs::wire::infiniband::PortStatus;
 use tokio::sync::{Notify, watch};
 
-use crate::data_dir::{agent_lifetime, atomic_file};
 use crate::metrics::node_health::NodeHealthMetrics;
 
 const FILE: &str = "infiniband";

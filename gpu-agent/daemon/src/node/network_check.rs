@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use fabric_quic::env::Env;
+use gpu_agent_machine::network;
 use specs::gpu::GpuInfo;
 use specs::id::GpuIndex;
 use specs::unit::Millis;
@@ -23,7 +24,6 @@ use specs::wire::network_check::{
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinHandle;
 
-use super::network;
 use super::operator_command::OperatorCommand;
 pub use command::NetworkCommand;
 use exchange::PairExchange;

@@ -14,14 +14,12 @@ use std::thread;
 use std::time::Duration;
 
 use fabric_quic::env::Env;
+use gpu_agent_machine::{THIS_PROGRAM, process_table};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, set_child_subreaper, wait};
 use specs::unit::Millis;
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
-
-use crate::THIS_PROGRAM;
-use crate::attempt::process_table;
 
 /// How much is kept of the output's beginning, and of its end.
 const KEPT_BYTES: usize = 32 << 10;

@@ -7,14 +7,13 @@ use std::process::Stdio;
 
 use fabric_quic::env::Env;
 use gpu_agent_core::{RebootAttempt, Rebooter};
+use gpu_agent_machine::data_dir::atomic_file;
 use serde::{Deserialize, Serialize};
 use specs::id::Revision;
 use specs::unit::Instant;
 use specs::wire::node::RebootOrder;
 use tokio::process::Command;
 use tokio::sync::mpsc;
-
-use crate::data_dir::atomic_file;
 
 const FILE: &str = "reboot.json";
 

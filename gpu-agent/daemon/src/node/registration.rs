@@ -7,12 +7,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use gpu_agent_machine::data_dir::atomic_file;
 use specs::codec::Message;
 use specs::gpu::GpuInfo;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Inventory, NodeTrouble};
 
-use crate::data_dir::atomic_file;
 use crate::node;
 
 const FILE: &str = "registered";

@@ -13,19 +13,19 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::thread;
 
 use fabric_quic::env::Env;
+use gpu_agent_attempts::account_cache::AccountCaches;
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_attempts::image::stores::ImageStores;
+use gpu_agent_attempts::output::disk_cleanup;
+use gpu_agent_attempts::output::logs::LogIndex;
+use gpu_agent_attempts::probe::Probe;
 use gpu_agent_core::{ProbeSchedule, ProbeTarget};
 use rustix::io::Errno;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use tokio::sync::{Notify, mpsc};
 
-use crate::attempt::account_cache::AccountCaches;
-use crate::attempt::files::Attempts;
-use crate::attempt::image::stores::ImageStores;
-use crate::attempt::probe::Probe;
 use crate::node;
-use crate::output::disk_cleanup;
-use crate::output::logs::LogIndex;
 
 /// How often the disk is probed.
 const POLL_INTERVAL: Millis = Millis(5_000);

@@ -9,12 +9,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use fabric_quic::env::Env;
+use gpu_agent_attempts::files::Attempts;
+use gpu_agent_attempts::protocol::Assignment;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::LogStream;
 use tokio::sync::{Notify, oneshot};
-
-use crate::attempt::files::Attempts;
-use crate::attempt::protocol::Assignment;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The mean time between two early uploads of an attempt, over all its nodes.

@@ -6,12 +6,11 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::path::Path;
 
+use gpu_agent_attempts::files::{AttemptRecord, Attempts};
+use gpu_agent_attempts::output::disk_cleanup::next_data;
 use specs::codec::Blob;
 use specs::wire::agent::LogStream;
 use specs::wire::output::{OutputPiece, tail_bytes};
-
-use crate::attempt::files::{AttemptRecord, Attempts};
-use crate::output::disk_cleanup::next_data;
 
 pub(super) struct Streams {
     pub(super) attempts: Attempts,
@@ -75,8 +74,9 @@ fn fill(piece: OutputPiece, path: &Path, range: Range<u64>) -> io::Result<Output
 
 #[cfg(test)]
 mod tests {
+    use gpu_agent_attempts::output::disk_cleanup::keep_tail;
+
     use super::*;
-    use crate::output::disk_cleanup::keep_tail;
 
     #[test]
     fn a_deleted_beginning_is_left_out() {

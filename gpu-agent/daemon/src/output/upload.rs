@@ -15,6 +15,10 @@ use fabric_quic::backoff::Backoff;
 use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
 use fabric_quic::pool::Pool;
+use gpu_agent_attempts::files::{AttemptRecord, Attempts};
+use gpu_agent_attempts::protocol::Assignment;
+use gpu_agent_machine::data_dir::config::Config;
+use gpu_agent_machine::error;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{LeaseId, NodeId, SiteId};
 use specs::unit::{Instant, Millis};
@@ -26,10 +30,6 @@ use super::follower::Follower;
 use super::segments::SegmentSender;
 use super::streams::Streams;
 use super::tails::TailSender;
-use crate::attempt::files::{AttemptRecord, Attempts};
-use crate::attempt::protocol::Assignment;
-use crate::data_dir::config::Config;
-use crate::error;
 use crate::link::Link;
 
 /// How often the output of running tasks is sent.

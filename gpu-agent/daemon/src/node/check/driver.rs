@@ -1,11 +1,11 @@
 //! Checks NVIDIA's driver, CUDA and the fabric manager.
 
+use gpu_agent_gpu::burn_in;
+use gpu_agent_gpu::driver_failure::{DriverFailure, DriverProblem};
+use gpu_agent_gpu::inventory::{Driver, Gpus};
 use specs::wire::node::NodeCheck;
 
 use super::finding::CheckResult;
-use crate::gpu::burn_in;
-use crate::gpu::driver_failure::{DriverFailure, DriverProblem};
-use crate::gpu::inventory::{Driver, Gpus};
 
 const FABRIC_ADVICE: &str = "run `systemctl start nvidia-fabricmanager`, and see its log if that \
                              fails. Its version must equal the driver's. A B200 also needs \

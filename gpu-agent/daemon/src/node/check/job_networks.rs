@@ -1,10 +1,10 @@
 //! Checks that jobs in separate networks reach what they should, and nothing else.
 
+use gpu_agent_attempts::isolation::network::probe::{KERNEL_ADVICE, NetworkProbe};
 use specs::isolation::network::NodeNetwork;
 use specs::wire::node::NodeCheck;
 
 use super::finding::CheckResult;
-use crate::attempt::isolation::network::probe::{KERNEL_ADVICE, NetworkProbe};
 
 const CHECK: NodeCheck = NodeCheck::JobNetworks;
 

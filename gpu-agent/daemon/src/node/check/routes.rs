@@ -15,6 +15,7 @@ use fabric_quic::token::Token;
 use fabric_quic::trust::TrustStore;
 use fabric_quic::verify::Expect;
 use futures::future::join_all;
+use gpu_agent_machine::error;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{NodeId, SiteId};
@@ -23,7 +24,6 @@ use specs::wire::method::Method;
 use specs::wire::node::{NodeCheck, RoutesQuery, SiteRoutes};
 
 use super::finding::CheckResult;
-use crate::error;
 
 /// A larger difference confuses people who compare logs.
 const CLOCK_GOOD: Millis = Millis(5_000);

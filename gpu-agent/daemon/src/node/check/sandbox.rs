@@ -1,5 +1,8 @@
 //! Checks what isolated jobs and containers need, and runs a probe in each.
 
+use gpu_agent_attempts::isolation::container::cdi::GENERATE_HINT;
+use gpu_agent_attempts::isolation::container::host::{SeccompStatus, probe_user_namespace};
+use gpu_agent_attempts::probe::{Probe, ProbeEnd, ProbeFailure, ProbePlanner, ProbeUse};
 use gpu_agent_core::ProbeTarget;
 use specs::id::GpuIndex;
 use specs::isolation::{NodeIsolation, RunAs};
@@ -8,9 +11,6 @@ use specs::wire::image::ContainerSupport;
 use specs::wire::node::NodeCheck;
 
 use super::finding::CheckResult;
-use crate::attempt::isolation::container::cdi::GENERATE_HINT;
-use crate::attempt::isolation::container::host::{SeccompStatus, probe_user_namespace};
-use crate::attempt::probe::{Probe, ProbeEnd, ProbeFailure, ProbePlanner, ProbeUse};
 
 const CHECKS: [NodeCheck; 4] =
     [NodeCheck::Cgroups, NodeCheck::Sandbox, NodeCheck::UserNamespaces, NodeCheck::Containers];

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::Path;
 
 use fabric_daemon::systemd;
+use gpu_agent_attempts::files;
+use gpu_agent_attempts::isolation::systemd_unit;
+use gpu_agent_machine::network;
 use rustix::process::{Resource, getrlimit};
 use specs::wire::node::NodeCheck;
 
 use super::finding::CheckResult;
-use crate::attempt::files;
-use crate::attempt::isolation::systemd_unit;
-use crate::node::network;
 
 const SERVICE: &str = "spillway-agent.service";
 /// The defaults of Linux. Anything less was lowered by someone.

@@ -311,11 +311,11 @@ async fn read_token(stream: &TcpStream) -> io::Result<blake3::Hash> {
 mod tests {
     use std::future::{pending, ready};
 
+    use gpu_agent_machine::network;
     use specs::wire::network_check::PairEnd;
 
     use super::super::tests::order;
     use super::*;
-    use crate::node::network;
 
     fn exchange<'a>(env: &'a Env, order: &'a PairOrder) -> PairExchange<'a> {
         PairExchange::new(env, order, network::listen("127.0.0.1", 0).unwrap()).unwrap()

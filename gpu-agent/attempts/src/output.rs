@@ -1,0 +1,4 @@
+//! The output of tasks on this node: reading it, and deleting it when the disk is full.
+
+pub mod disk_cleanup;
+pub mod logs;
