@@ -180,9 +180,29 @@ const CRATES: &[Rule] = &[
         kind: Kind::Shell,
     },
     Rule {
+        path: "federation/terminal",
+        may_use: &["specs", "federation/client", "fabric/quic", "fabric/daemon"],
+        kind: Kind::Shell,
+    },
+    Rule {
+        path: "federation/demo",
+        may_use: &[
+            "specs",
+            "federation/terminal",
+            "federation/client",
+            "federation/controller",
+            "federation/harness",
+            "federation/web",
+            "fabric/quic",
+        ],
+        kind: Kind::Shell,
+    },
+    Rule {
         path: "federation/cli",
         may_use: &[
             "specs",
+            "federation/terminal",
+            "federation/demo",
             "federation/web",
             "federation/notify",
             "federation/client",

@@ -4,6 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use federation_demo::router::RouterArgs;
+use federation_demo::{BenchArgs, DemoArgs};
+use federation_terminal::options::{FormatArgs, Global};
 
 use crate::access::api_token::ApiTokenCommand;
 use crate::access::audit::AuditCommand;
@@ -21,8 +24,6 @@ use crate::controller::init::InitArgs;
 use crate::controller::serve::ServeArgs;
 use crate::controller::upgrade::UpgradeCommand;
 use crate::data::DataSetCommand;
-use crate::demo::router::RouterArgs;
-use crate::demo::{BenchArgs, DemoArgs};
 use crate::endpoint::ExposedCommand;
 use crate::gpu::GpuCommand;
 use crate::help;
@@ -30,7 +31,6 @@ use crate::job::JobCommand;
 use crate::job::notebook::NotebookArgs;
 use crate::node::NodeCommand;
 use crate::notify::NotifyCommand;
-use crate::options::{FormatArgs, Global};
 use crate::quota::QuotaCommand;
 use crate::replay::ReplayCommand;
 use crate::reservation::args::ReservationCommand;
@@ -206,9 +206,10 @@ pub(crate) enum Command {
 
 #[cfg(test)]
 mod tests {
+    use federation_terminal::options::parse_span;
+
     use super::*;
     use crate::controller::args::parse_lend;
-    use crate::options::parse_span;
     use specs::unit::GpuCount;
     use specs::unit::Millis;
 

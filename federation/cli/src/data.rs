@@ -11,6 +11,10 @@ use federation_client::documents::pushed_set::restrictions;
 use federation_client::jobs::files::data_import;
 use federation_client::jobs::files::data_transfer::{DataTransfer, TransferredData};
 use federation_client::{Client, data_sets};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs, local_path};
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::{AccountId, Country, DataName, SiteId};
 use specs::job::buckets::{BucketUrl, is_url};
@@ -20,10 +24,6 @@ use specs::wire::client::{DataChange, DataDelete, DataPush, DataResidency, Pushe
 use specs::wire::method::rpc;
 
 use self::progress::TransferBar;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs, local_path};
-use crate::output::note;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataSetCommand {

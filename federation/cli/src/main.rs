@@ -13,25 +13,19 @@
 //! * The environment, the clock and the random source are created here and passed down.
 
 mod access;
-mod app;
 mod args;
 mod context;
 mod controller;
 mod data;
 mod decimal;
-mod demo;
 mod endpoint;
-mod error;
 mod gpu;
 mod help;
-mod input_file;
 mod job;
 #[cfg(test)]
 mod manual_test;
 mod node;
 mod notify;
-mod options;
-mod output;
 mod quota;
 mod replay;
 mod reservation;
@@ -51,17 +45,17 @@ use clap::CommandFactory;
 use fabric_daemon::flag_file;
 use fabric_daemon::log::{self, Log};
 use fabric_quic::env::Env;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs, Global};
+use federation_terminal::output::{self, Terminal};
 use serde_json::json;
 use tracing_subscriber::filter::Targets;
 
 use access::{audit, login, user};
-use app::App;
 use args::{Cli, Command};
 use context::renewal;
 use controller::{authority, backup, doctor, init, serve, upgrade};
-use error::{Failure, Outcome};
-use options::{Format, FormatArgs, Global};
-use output::Terminal;
 use site::{capacity, lending, peering};
 use store::StoreCommand;
 
@@ -217,9 +211,9 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Box::pin(login::prepare_credentials(app)).await;
     }
     match command {
-        Command::Demo(args) => Box::pin(demo::run(app, args)).await,
-        Command::Bench(args) => Box::pin(demo::measure(app, args)).await,
-        Command::DemoRouter(args) => demo::router::run(app, args).await,
+        Command::Demo(args) => Box::pin(federation_demo::run(app, args)).await,
+        Command::Bench(args) => Box::pin(federation_demo::measure(app, args)).await,
+        Command::DemoRouter(args) => federation_demo::router::run(app, args).await,
         Command::Init(args) => init::run(app, *args),
         Command::Serve(args) => serve::run(app, args).await,
         Command::Controller(command) => controller::run(app, command).await,

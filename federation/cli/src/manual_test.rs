@@ -5,9 +5,9 @@ use std::{env, fs};
 
 use clap::{Args, Command, CommandFactory};
 use clap_markdown::MarkdownOptions;
+use federation_terminal::options::FormatArgs;
 
 use crate::args::Cli;
-use crate::options::FormatArgs;
 
 /// Stands for the options of [`FormatArgs`] in each command that has them.
 const COMMON_OPTIONS_LINK: &str = "Accepts the [output options](#output-options).";

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args, Subcommand};
 use fabric_daemon::systemd;
 use federation_notify::{MailLogin, MailServer, Sender, Transport, Webhook, send_test};
+use federation_terminal::app::{App, shutdown_signal};
+use federation_terminal::error::Outcome;
+use federation_terminal::input_file::read_secret;
+use federation_terminal::output::note;
 
-use crate::app::{App, shutdown_signal};
 use crate::context::server_client::server_client;
-use crate::error::Outcome;
-use crate::input_file::read_secret;
-use crate::output::note;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NotifyCommand {

@@ -8,6 +8,10 @@ use federation_client::Client;
 use federation_client::documents::quota::{
     counts, guaranteed_text, max_text, pool_uid, used_text, weight,
 };
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{FormatArgs, parse_bytes, parse_gpus};
+use federation_terminal::output::{Output, note};
 use specs::fault::FaultCode;
 use specs::id::{AccountId, GpuClass};
 use specs::job::files::size_text;
@@ -20,11 +24,7 @@ use specs::wire::client::{
 };
 use specs::wire::method::rpc;
 
-use crate::app::App;
-use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses};
-use crate::options::{FormatArgs, parse_bytes, parse_gpus};
-use crate::output::{Output, note};
 use budget::BudgetFlags;
 use purge::PurgeOptions;
 

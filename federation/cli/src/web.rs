@@ -3,24 +3,20 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::{future, io};
 
 use clap::Args;
 use fabric_daemon::{beside, collection_gauge, systemd};
+use federation_terminal::app::{App, shutdown_signal};
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::input_file::read_secret;
+use federation_terminal::options::{Format, FormatArgs, parse_bytes};
+use federation_terminal::output::{self, note, pairs};
 use federation_web::{AppsOptions, OidcOptions, TlsFiles, WebOptions, WebServer};
 use serde_json::json;
 use specs::wire::client::{provider_name, stored_provider_name};
-use tokio::process::Command;
 
-use crate::app::{App, shutdown_signal};
 use crate::context::server_client::server_client;
-use crate::error::{Failure, Outcome};
-use crate::input_file::read_secret;
-use crate::options::{Format, FormatArgs, parse_bytes};
-use crate::output::{self, note, pairs};
-
-const PERSONAL_UPLOAD_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Debug, Args)]
 pub(crate) struct WebArgs {
@@ -115,36 +111,6 @@ pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
 
 fn tls_files(certificate: Option<PathBuf>, key: Option<PathBuf>) -> Option<TlsFiles> {
     Some(TlsFiles { certificate: certificate?, key: key? })
-}
-
-/// The options of a server that runs inside another command.
-pub(crate) fn personal_options(listen: SocketAddr) -> WebOptions {
-    WebOptions {
-        listen,
-        tls: None,
-        is_behind_proxy: false,
-        upload_bytes_max: PERSONAL_UPLOAD_BYTES_MAX,
-        public_url: None,
-        oidc: OidcOptions::default(),
-        apps: AppsOptions::default(),
-    }
-}
-
-/// Without a display, `xdg-open` would start a text browser on the terminal.
-pub(crate) fn open_browser(link: &str) {
-    let has_display =
-        ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| variable(name).is_some());
-    let Some(program) = variable("BROWSER").or(has_display.then(|| "xdg-open".into())) else {
-        return;
-    };
-    let mut command = Command::new(program);
-    command.arg(link).process_group(0);
-    // The link is printed, so a missing browser is no error.
-    let _ = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// A file without a provider's name belongs to the default provider, and no other one gets it.

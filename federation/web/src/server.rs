@@ -42,6 +42,24 @@ pub struct WebOptions {
     pub apps: AppsOptions,
 }
 
+const PERSONAL_UPLOAD_BYTES_MAX: u64 = 1 << 30;
+
+impl WebOptions {
+    /// The options of a server that runs inside another command.
+    #[must_use]
+    pub fn personal(listen: SocketAddr) -> Self {
+        Self {
+            listen,
+            tls: None,
+            is_behind_proxy: false,
+            upload_bytes_max: PERSONAL_UPLOAD_BYTES_MAX,
+            public_url: None,
+            oidc: OidcOptions::default(),
+            apps: AppsOptions::default(),
+        }
+    }
+}
+
 /// How endpoints are reached.
 #[derive(Default)]
 pub struct AppsOptions {

@@ -6,15 +6,15 @@ use federation_client::display::local;
 use federation_client::documents::api_token::NewApiTokenDocument;
 use federation_client::documents::to_json;
 use federation_client::documents::user::parse_role;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::{Format, FormatArgs, parse_span};
+use federation_terminal::output::{self, note};
 use specs::unit::Millis;
 use specs::wire::client::{ApiTokenOptions, ApiTokenView, Empty, UserRole};
 use specs::wire::method::rpc;
 
 use super::user::with_upgrade_hint;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::{Format, FormatArgs, parse_span};
-use crate::output::{self, note};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ApiTokenCommand {

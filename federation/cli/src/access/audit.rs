@@ -5,6 +5,10 @@ use clap::{Args, Subcommand};
 use federation_client::Client;
 use federation_client::ClientResult;
 use federation_client::documents::audit::VerifiedCopy;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::jobfile::closest;
 use specs::unit::{Millis, Timestamp};
@@ -13,11 +17,7 @@ use specs::wire::method::{Method, rpc};
 use specs::wire::secret::SECRET_USE_VERB;
 
 use super::user::with_upgrade_hint;
-use crate::app::App;
 use crate::controller::status::survey;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs};
-use crate::output::note;
 use crate::reservation::args::{Moment, parse_moment};
 
 /// The default of `--limit` for a table without `--since`.

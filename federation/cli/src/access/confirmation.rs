@@ -2,12 +2,11 @@
 
 use federation_client::Client;
 use federation_client::display::{joined, texts};
+use federation_terminal::output::note;
 use serde_json::{Value, json};
 use specs::unit::Millis;
 use specs::wire::client::{RevocationQuery, RevocationStatus};
 use specs::wire::method::rpc;
-
-use crate::output::note;
 
 /// How long the leader waits for parties that it reaches.
 const WAIT: Millis = Millis(3_500);

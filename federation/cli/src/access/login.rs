@@ -9,18 +9,20 @@ use fabric_quic::pki::{Credentials, KeyRequest, PkiError, pin_of};
 use fabric_quic::redeem::login::LoggedIn;
 use fabric_quic::token::{Token, TokenKind};
 use federation_client::{BUDGET, Target, login};
+use federation_terminal::app::App;
+use federation_terminal::config::{Config, Context};
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::input_file;
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::note;
+use federation_terminal::target::check_servers;
 use serde_json::json;
 use specs::fault::{Fault, FaultCode};
 use specs::id::UserId;
 use specs::text::error_chain;
 
 use super::sso_login;
-use crate::app::App;
-use crate::context::{self, Config, Context, TOKEN_VARIABLE};
-use crate::error::{Failure, Outcome};
-use crate::input_file;
-use crate::options::{Format, FormatArgs};
-use crate::output::note;
+use crate::context::{self, TOKEN_VARIABLE};
 use crate::site::peering::TOKEN_BYTES_MAX;
 
 #[derive(Debug, Args)]
@@ -51,7 +53,7 @@ pub(crate) async fn run(app: &App, args: LoginArgs) -> Outcome<()> {
     let user = token.bound.as_deref().and_then(|name| UserId::new(name).ok());
     let user =
         user.ok_or_else(|| Failure::new(FaultCode::TokenInvalid, "the token names no user"))?;
-    context::check_servers(&app.global().server)?;
+    check_servers(&app.global().server)?;
     let path = app.config_path()?;
     let name = context_name(app.env(), &Config::load(&path)?, args.name, &token, &user)?;
     let dir = std::path::absolute(context::own_credentials(&path, &name));
@@ -197,7 +199,7 @@ async fn with_reusable_token(app: &App, text: &str) -> Result<Target, Fault> {
             .with_hint("`federation token create` prints one")
     })?;
     let global = app.global();
-    context::check_servers(&global.server)
+    check_servers(&global.server)
         .map_err(|failure| Fault::new(FaultCode::InvalidArgument, failure.message()))?;
     let budget = global.timeout.unwrap_or(BUDGET);
     let target = login::with_reusable_token(app.env(), &token, &global.server, budget).await?;

@@ -4,11 +4,10 @@
 use std::env;
 
 use clap::Command;
+use federation_terminal::error::Failure;
 use specs::fault::{FaultCode, FaultDetail};
 use specs::wire::method::Method;
 use specs::wire::permission::Permission;
-
-use crate::error::Failure;
 
 /// The main method of each command that may read first. No such read needs more rights than it.
 const MAIN_METHODS: &[(&str, Method)] = &[

@@ -4,6 +4,10 @@ use std::io;
 
 use clap::{Args, Subcommand};
 use federation_client::display::joined;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::id::{AccountId, SiteId};
 use specs::job::image::registry_host;
 use specs::version::ClusterVersion;
@@ -12,10 +16,6 @@ use specs::wire::image::{PASSWORD_BYTES_MAX, Password};
 use specs::wire::method::rpc;
 
 use super::secret_input;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::FormatArgs;
-use crate::output::note;
 
 const FEATURE: &str = "a registry login";
 

@@ -4,6 +4,10 @@ use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 use federation_client::display::joined;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::id::{AccountId, SecretName, SiteId};
 use specs::jobfile::{Path, secret_name};
 use specs::version::ClusterVersion;
@@ -14,10 +18,6 @@ use specs::wire::secret::{
 };
 
 use super::secret_input;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::FormatArgs;
-use crate::output::note;
 
 const FEATURE: &str = "a secret";
 

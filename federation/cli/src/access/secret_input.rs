@@ -2,9 +2,8 @@
 
 use std::io::{self, BufRead, IsTerminal, Read};
 
+use federation_terminal::output::note;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-
-use crate::output::note;
 
 /// A terminal drops the rest of a longer line.
 const TERMINAL_LINE_BYTES: usize = 4_096;

@@ -7,6 +7,10 @@ use federation_client::documents::sso::SsoDocument;
 use federation_client::documents::to_json;
 use federation_client::documents::user::parse_role;
 use federation_oidc::is_entitlement;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs, parse_span};
+use federation_terminal::output::{self, note, pairs};
 use specs::fault::FaultCode;
 use specs::id::AccountId;
 use specs::unit::Millis;
@@ -18,10 +22,6 @@ use specs::wire::client::{
 use specs::wire::method::rpc;
 
 use super::user::{with_upgrade_hint, without_repeats};
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs, parse_span};
-use crate::output::{self, note, pairs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SsoCommand {

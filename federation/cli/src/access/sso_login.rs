@@ -4,6 +4,9 @@ use fabric_quic::redeem::login::UnregisteredToken;
 use fabric_quic::token::{Token, TokenKind};
 use federation_client::documents::sso::{DeviceCode, DeviceSession, DeviceStatus};
 use federation_oidc::http::{self, HttpAnswer};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::note;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use specs::fault::{Fault, FaultCode};
@@ -11,10 +14,6 @@ use specs::released;
 use specs::text::error_chain;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::TokenRegistered;
-
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output::note;
 
 const POLL_INTERVAL: Millis = Millis(1_000);
 /// The server forgets a code after this time.

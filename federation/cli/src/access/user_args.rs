@@ -2,13 +2,13 @@
 
 use clap::{Args, Subcommand};
 use federation_client::documents::user::parse_role;
+use federation_terminal::options::{FormatArgs, parse_span};
 use specs::id::{AccountId, KeyId, UnixName};
 use specs::unit::Millis;
 use specs::wire::client::{NotifyChannel, OpenIdIdentity, UserRole};
 use specs::wire::notification::is_email_address;
 
 use super::user_name::UserName;
-use crate::options::{FormatArgs, parse_span};
 use crate::reservation::args::{Moment, parse_moment};
 
 #[derive(Debug, Subcommand)]

@@ -4,12 +4,11 @@ use std::str::FromStr;
 
 use federation_client::Client;
 use federation_client::display::joined;
+use federation_terminal::error::{Failure, Outcome};
 use specs::fault::FaultCode;
 use specs::id::{ParseIdError, UnixName, UserId};
 use specs::wire::client::{UserList, UserViews};
 use specs::wire::method::rpc;
-
-use crate::error::{Failure, Outcome};
 
 #[derive(Debug, Clone)]
 pub(crate) struct UserName {

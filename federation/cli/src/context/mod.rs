@@ -1,6 +1,5 @@
 //! The user's configuration: contexts, each a site's controllers and the credentials for them.
 
-mod config;
 pub(crate) mod renewal;
 pub(crate) mod server_client;
 
@@ -11,58 +10,23 @@ use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use federation_client::display::joined;
 use federation_client::documents::{CellStyle, Item, Listed};
-use federation_client::{BUDGET, Target};
 use federation_controller::{ADMIN, Staged};
+use federation_terminal::app::App;
+use federation_terminal::config::{Config, Context, beside};
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
+use federation_terminal::target::check_servers;
 use serde_json::{Value, json};
-use specs::address;
 use specs::fault::FaultCode;
 use specs::site::each_address;
 use specs::text::error_chain;
 use specs::unit::Timestamp;
 
-use crate::app::App;
-use crate::error::{Failure, Outcome, refused};
-use crate::options::{FormatArgs, Global};
-use crate::output::note;
-use config::beside;
-
-pub(crate) use config::{Config, Context, path};
+use crate::controller::refused;
 
 /// The variable that holds a reusable token, which replaces the context.
 pub(crate) const TOKEN_VARIABLE: &str = "SPILLWAY_TOKEN";
-
-/// Resolves the selected context and the global options to a connection target.
-pub(crate) fn target(env: &Env, config: &Config, global: &Global) -> Outcome<Target> {
-    let (name, context) = config.pick(global.context.as_deref())?;
-    let credentials =
-        Credentials::load(env, &context.credentials, &context.user).map_err(|error| {
-            let message =
-                format!("context {name} has no usable credentials: {}", error_chain(&error));
-            Failure::new(FaultCode::Forbidden, message).with_hint(format!(
-                "to create new ones, run this on a controller's machine: `federation context add \
-                 {name} --dir DIR`"
-            ))
-        })?;
-    check_servers(&global.server)?;
-    let servers = if global.server.is_empty() { &context.servers } else { &global.server };
-    if servers.is_empty() {
-        let failure = Failure::usage(format!("context {name} names no controller"));
-        return Err(failure.with_hint("name one with --server HOST:PORT"));
-    }
-    let budget = global.timeout.unwrap_or(BUDGET);
-    // Stored with the credentials, so that the same users can read it.
-    let names = Some(context.credentials.join("addresses"));
-    let servers = servers.clone();
-    let is_stale = global.stale;
-    Ok(Target { servers, credentials, budget, is_stale, names })
-}
-
-/// Checks the addresses given with `--server`.
-pub(crate) fn check_servers(servers: &[String]) -> Outcome<()> {
-    let mut addresses = servers.iter().flat_map(|server| each_address(server));
-    let checked = addresses.try_for_each(address::check);
-    checked.map_err(|error| Failure::usage(error.to_string()).with_hint(address::HINT))
-}
 
 /// Saves a renewed certificate in the context. Errors are ignored: a context may be read-only.
 pub(crate) fn save_renewed(app: &App, renewed: &Credentials) {

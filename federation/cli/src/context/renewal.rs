@@ -2,13 +2,13 @@
 //! so in the last seven days of its validity, and also for a while after expiry.
 
 use fabric_quic::renew::{ask_late, is_due_for_user};
+use federation_terminal::app::App;
+use federation_terminal::output::note;
 use specs::unit::Millis;
 
-use crate::app::App;
 use crate::args::Command;
 use crate::context;
 use crate::notify::NotifyCommand;
-use crate::output::note;
 use crate::store::StoreCommand;
 use crate::usage::UsageCommand;
 

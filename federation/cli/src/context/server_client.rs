@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use fabric_quic::pki::Credentials;
 use federation_client::{Client, Observer};
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
 use tokio::sync::mpsc;
 
-use crate::app::App;
 use crate::context;
-use crate::error::Outcome;
 
 /// Passes on renewed certificates, so that the server still starts after years of uptime.
 struct RenewalObserver(mpsc::UnboundedSender<Credentials>);

@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use federation_terminal::options::parse_span;
 use specs::codec::OrDefault;
 use specs::id::GpuClass;
 use specs::isolation::RunAs;
 use specs::isolation::network::{DestinationList, NetworkChange};
 use specs::site::{GuestPolicy, IsolationChange, LendRule, TermsChange, UidRange};
 use specs::unit::{GpuCount, Millis};
-
-use crate::options::parse_span;
 
 #[derive(Debug, Args)]
 pub(crate) struct Listen {

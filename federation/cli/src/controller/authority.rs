@@ -9,6 +9,11 @@ use fabric_quic::redeem::login::UnregisteredToken;
 use fabric_quic::token::TokenKind;
 use federation_client::documents::Listed;
 use federation_client::{Client, login};
+use federation_terminal::app::App;
+use federation_terminal::config::Config;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::note;
 use serde_json::{Value, json};
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -22,11 +27,8 @@ use specs::wire::client::{
 };
 use specs::wire::method::rpc;
 
-use crate::app::App;
-use crate::context::{self, Config};
-use crate::error::{Failure, Outcome, refused};
-use crate::options::{Format, FormatArgs};
-use crate::output::note;
+use crate::context;
+use crate::controller::refused;
 
 /// How long a command waits for the controllers, nodes, stores and peers to follow.
 const FOLLOW_SPAN: Millis = Millis(10_000);

@@ -9,6 +9,11 @@ use federation_controller::{
     BackupFolder, BackupMeta, BackupWriter, PendingRestore, RecordCounts, RestoreOptions,
     RestoredSite, Staged, disk_name, read_backup,
 };
+use federation_terminal::app::{App, unless_interrupted};
+use federation_terminal::config::{Config, Context};
+use federation_terminal::error::{Failure, Outcome, note_change};
+use federation_terminal::options::{Format, FormatArgs, parse_span};
+use federation_terminal::output::{self, note};
 use serde_json::{Value, json};
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -22,11 +27,8 @@ use super::args::Listen;
 use super::backup_records::{self, RecordCopy};
 use super::old_settings::OldSettingsArgs;
 use super::{absolute, how_to_run};
-use crate::app::{App, unless_interrupted};
-use crate::context::{self, Config, Context};
-use crate::error::{Failure, Outcome, note_change, refused};
-use crate::options::{Format, FormatArgs, parse_span};
-use crate::output::{self, note};
+use crate::context;
+use crate::controller::refused;
 use crate::store::setup::{Adopter, Adoption, AdoptionArgs, note_address};
 
 /// How many times a backup is attempted if its controller becomes unavailable.

@@ -2,12 +2,13 @@
 
 use federation_client::Client;
 use federation_controller::{BackupFolder, BackupWriter, RecordCounts, Segment};
+use federation_terminal::error::Outcome;
+use federation_terminal::output::note;
 use serde_json::{Value, json};
 use specs::wire::client::{BackupRecords, NumberedRecord, RecordLog, RecordRange};
 use specs::wire::method::rpc;
 
-use crate::error::{Outcome, refused};
-use crate::output::note;
+use crate::controller::refused;
 
 pub(super) struct RecordCopy<'a> {
     pub(super) client: &'a mut Client,

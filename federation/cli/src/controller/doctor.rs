@@ -9,6 +9,10 @@ use federation_client::display::{heard, joined, span};
 use federation_client::documents::controller::ControllerRow;
 use federation_client::documents::{CellStyle, Item, Listed};
 use federation_controller::{Finding, Findings, Level, certificate, disk_space, examine};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::note;
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::ControllerId;
@@ -20,10 +24,6 @@ use specs::wire::listing::Page;
 use specs::wire::method::rpc;
 
 use super::status::{Survey, survey};
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs};
-use crate::output::note;
 use crate::site::{is_unreachable, recovery};
 use crate::{access, node};
 

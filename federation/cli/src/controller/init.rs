@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fabric_daemon::flag_file;
 use federation_controller::InitOptions;
+use federation_terminal::app::App;
+use federation_terminal::config::{Config, Context};
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::{self, note};
 use specs::codec::OrDefault;
 use specs::fault::FaultCode;
 use specs::id::{Country, SiteId};
@@ -14,11 +18,9 @@ use specs::site::{GuestPolicy, IsolationPolicy, LendRule, Terms, Trust, UidRange
 
 use super::args::{IsolationArgs, Listen, TermsArgs, parse_lend};
 use super::{absolute, authority, how_to_run};
-use crate::app::App;
-use crate::context::{self, Config, Context};
-use crate::error::{Failure, Outcome, refused};
+use crate::context;
+use crate::controller::refused;
 use crate::gpu::classes;
-use crate::output::{self, note};
 use crate::store::setup::{BuiltInStoreArgs, note_address};
 
 pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {

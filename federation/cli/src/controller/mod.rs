@@ -19,6 +19,11 @@ use fabric_daemon::systemd;
 use fabric_quic::pki::KeyRequest;
 use federation_client::Client;
 use federation_controller::{Joining, MemberOptions};
+use federation_terminal::app::App;
+use federation_terminal::config::Config;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::{self, Output, note};
 use serde_json::json;
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -31,11 +36,7 @@ use specs::wire::client::{
 use specs::wire::method::rpc;
 
 use crate::access::confirmation::Unconfirmed;
-use crate::app::App;
-use crate::context::{self, Config};
-use crate::error::{Failure, Outcome, refused};
-use crate::options::{Format, FormatArgs};
-use crate::output::{self, Output, note};
+use crate::context;
 use crate::store::setup::{Adopter, Adoption, AdoptionArgs, note_address, note_lost};
 use args::Listen;
 use old_settings::{OldSettings, OldSettingsArgs};
@@ -351,4 +352,9 @@ pub(crate) enum ControllerCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to map_err")]
+pub(crate) fn refused(error: federation_controller::ControllerError) -> Failure {
+    Failure::from(error.fault().clone())
 }

@@ -7,10 +7,11 @@ use std::str::FromStr;
 
 use clap::Args;
 use federation_controller::{BuiltInStoreConfig, StoreListen, read_config_table};
+use federation_terminal::error::Outcome;
+use federation_terminal::output::note;
 use toml::{Table, Value};
 
-use crate::error::{Outcome, refused};
-use crate::output::note;
+use crate::controller::refused;
 
 /// The keys that differ between any two controllers.
 const IDENTITY_KEYS: [&str; 4] = ["site", "id", "listen", "advertise"];

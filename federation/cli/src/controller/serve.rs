@@ -6,12 +6,13 @@ use clap::Args;
 use fabric_daemon::systemd;
 use fabric_quic::env::abort_on_panic;
 use federation_controller::{CutLog, ElectionTimeout, Ready, ServeOptions};
+use federation_terminal::app::{App, shutdown_signal};
+use federation_terminal::error::Outcome;
+use federation_terminal::output;
 use specs::jobfile::parse_span;
 use tokio::sync::{Notify, SetOnce};
 
-use crate::app::{App, shutdown_signal};
-use crate::error::{Outcome, refused};
-use crate::output;
+use crate::controller::refused;
 use crate::store::supervisor::StoreSupervisor;
 
 /// Runs until SIGTERM or Ctrl-C.

@@ -2,14 +2,13 @@
 
 use federation_client::Stale;
 use federation_client::documents::controller::ControllerRow;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
 use specs::fault::FaultCode;
 use specs::id::Revision;
 use specs::unit::Millis;
 use specs::wire::client::{ControllerViews, Empty};
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::Outcome;
 
 /// How long a listing of the controllers waits for a leader before it accepts stale data.
 const LEADER_SPAN: Millis = Millis(4_000);

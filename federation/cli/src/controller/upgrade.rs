@@ -4,17 +4,16 @@ use clap::Subcommand;
 use federation_client::display;
 use federation_client::documents::Listed;
 use federation_client::documents::controller::VersionRow;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::{self, Output, note};
 use serde_json::{Value, json};
 use specs::id::ControllerId;
 use specs::version::ClusterVersion;
 use specs::wire::client::{UpgradeFinalize, UpgradeRehearse, UpgradeStatus};
 use specs::wire::listing::VersionList;
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::{Format, FormatArgs};
-use crate::output::{self, Output, note};
 
 pub(crate) async fn run(app: &App, command: UpgradeCommand) -> Outcome<()> {
     match command {

@@ -4,10 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use federation_client::Observer;
 use federation_client::jobs::files::data_transfer::{TransferObserver, TransferStep};
+use federation_terminal::output::{Terminal, note};
 use indicatif::{ProgressBar, ProgressStyle};
 use specs::job::files::size_text;
-
-use crate::output::{Terminal, note};
 
 const LINE_INTERVAL_SECONDS: u64 = 10;
 const READING: &str = "{spinner} reading the files, {elapsed}";

@@ -6,16 +6,15 @@ use federation_client::display::local;
 use federation_client::documents::endpoint_key::NewEndpointKeyDocument;
 use federation_client::documents::to_json;
 use federation_client::endpoint_keys::{self, EndpointKeyOptions, NewEndpointKey};
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::{Format, FormatArgs, parse_span};
+use federation_terminal::output::{self, note};
 use specs::id::{AccountId, ExposedName};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{Empty, EndpointKeyView};
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::{Format, FormatArgs, parse_span};
-use crate::output::{self, note};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EndpointKeyCommand {

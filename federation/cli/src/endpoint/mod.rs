@@ -3,15 +3,14 @@
 mod key;
 
 use clap::Subcommand;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::id::AccountId;
 use specs::version::ClusterVersion;
 use specs::wire::client::Empty;
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
-use crate::output::note;
 
 const NO_URL: &str = "none until `federation web` runs, on your machine or with --apps-domain";
 

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use federation_client::{Client, pages};
+use federation_terminal::error::Outcome;
+use federation_terminal::output::note;
 use specs::gpu::usual_class;
 use specs::id::GpuClass;
 use specs::site::LendRule;
 use specs::wire::client::Empty;
 use specs::wire::method::rpc;
-
-use crate::error::Outcome;
-use crate::output::note;
 
 /// The GPU classes that exist.
 pub(crate) struct SiteClasses(BTreeSet<GpuClass>);

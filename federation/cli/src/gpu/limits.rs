@@ -2,15 +2,15 @@
 
 use clap::{Args, ValueEnum};
 use federation_client::documents::health_limits::Limits;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::gpu::{BoundUnit, GpuBound, HealthLimits};
 use specs::wire::client::Empty;
 use specs::wire::method::{Method, rpc};
 
 use crate::access::refusal::name_method;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
-use crate::output::note;
 
 pub(crate) async fn run(app: &App, args: GpuLimitsArgs) -> Outcome<()> {
     let GpuLimitsArgs { retests, admissions, quarantined, quarantines, outliers, format } = args;

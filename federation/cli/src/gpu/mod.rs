@@ -10,16 +10,16 @@ use federation_client::documents::Listed;
 use federation_client::documents::burn_in::{behind, differs};
 use federation_client::documents::gpu::{jobs_text, state};
 use federation_client::{Stale, display, pages};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs, parse_gpu};
+use federation_terminal::output::{Output, note};
 use specs::fault::FaultCode;
 use specs::id::{GpuIndex, NodeId};
 use specs::wire::client::{CordonGpuRequest, GpuViews};
 use specs::wire::listing::GpuList;
 use specs::wire::method::rpc;
 
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs, parse_gpu};
-use crate::output::{Output, note};
 use limits::GpuLimitsArgs;
 use release::ReleaseArgs;
 

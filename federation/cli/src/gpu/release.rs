@@ -2,6 +2,10 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{FormatArgs, parse_gpu};
+use federation_terminal::output::note;
 use futures::future::join_all;
 use specs::fault::FaultCode;
 use specs::gpu::GpuState;
@@ -11,10 +15,6 @@ use specs::wire::listing::GpuList;
 use specs::wire::method::rpc;
 
 use super::{all, withhold};
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{FormatArgs, parse_gpu};
-use crate::output::note;
 
 /// Number of concurrent clients: each release waits for a majority of controllers to sync.
 const CLIENTS: usize = 16;

@@ -4,11 +4,11 @@ use std::ffi::OsString;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum, ValueHint};
+use federation_terminal::options::FormatArgs;
 use specs::id::AccountId;
 use specs::wire::listing::JobFilter;
 
 use super::flags::JobFlags;
-use crate::options::FormatArgs;
 
 /// Jobs that match all that is given.
 #[derive(Debug, Args)]

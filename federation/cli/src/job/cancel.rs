@@ -3,15 +3,15 @@
 use federation_client::documents::job::{name, state_text};
 use federation_client::jobs::cancel::cancel;
 use federation_client::jobs::lookup::{lookup_fault, read};
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::Format;
+use federation_terminal::output::{self, Output, note};
 use specs::wire::client::JobCancelled;
 use specs::wire::listing::StateCount;
 
 use super::args::JobCancelArgs;
 use super::lookup;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::Format;
-use crate::output::{self, Output, note};
 
 /// A table lists at most this many jobs. More are summarised.
 const LISTED_MAX: usize = 20;

@@ -6,6 +6,10 @@ use federation_client::documents::job_file::{EnvValues, as_file, yaml};
 use federation_client::jobs::files::upload::PendingUploads;
 use federation_client::jobs::source::binding_note;
 use federation_client::jobs::submit::check;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::{self, Console, note, pairs};
 use specs::job::JobSpec;
 use specs::wire::listing::JobChecked;
 use specs::wire::method::Method;
@@ -15,10 +19,6 @@ use super::describe::{gang, spec_rows};
 use super::input::{self, Input};
 use super::{cost, dependencies};
 use crate::access::refusal::name_method;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs};
-use crate::output::{self, Console, note, pairs};
 
 pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
     let mut exit_code = 0;
@@ -111,7 +111,7 @@ fn print(format: CheckFormat, input: &Input) -> Outcome<()> {
         CheckFormat::Json => {
             let mut document = as_file(spec, EnvValues::Shown);
             if spec.script.is_some() && !warnings.is_empty() {
-                let name = crate::input_file::name(file);
+                let name = federation_terminal::input_file::name(file);
                 document["warnings"] = warnings.iter().map(|it| it.summary(&name)).collect();
             }
             output::line(&format!("{document:#}"), "\n")

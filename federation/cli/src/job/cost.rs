@@ -1,8 +1,7 @@
 //! Prints the highest cost of jobs.
 
+use federation_terminal::output::note;
 use specs::usage::HighestCost;
-
-use crate::output::note;
 
 /// The cost goes to stderr, because scripts read the ids from stdout.
 pub(super) fn note_highest(cost: Option<HighestCost>) {

@@ -10,6 +10,9 @@ use clap::{Command, CommandFactory};
 use federation_client::jobs::files::upload::resolve_paths;
 use federation_client::jobs::source::{self, JobReading, JobSource, ReadError, is_script};
 use federation_slurm::script::{self, Problem};
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::input_file;
+use federation_terminal::output::note;
 use serde_json::Value;
 use specs::job::JobSpec;
 use specs::jobfile;
@@ -17,9 +20,6 @@ use specs::unit::Timestamp;
 
 use super::flags::JobFlags;
 use crate::args::Cli;
-use crate::error::{Failure, Outcome};
-use crate::input_file;
-use crate::output::note;
 
 /// Longest job file that is read. In UTF-16 it has twice as many bytes as the parser accepts.
 const FILE_BYTES_MAX: u64 = 2 * jobfile::FILE_BYTES_MAX as u64 + 4;

@@ -5,15 +5,15 @@ use federation_client::Client;
 use federation_client::documents::to_json;
 use federation_client::jobs::cursor::Cursor;
 use federation_client::jobs::list::{ListQuery, cursor, document, read};
+use federation_terminal::app::{App, unless_interrupted};
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::{self, Output, note};
 use specs::unit::Millis;
 use specs::wire::client::JobView;
 use specs::wire::listing::JobFilter;
 
 use super::args::FilterArgs;
-use crate::app::{App, unless_interrupted};
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs};
-use crate::output::{self, Output, note};
 
 /// The poll interval of `--watch`.
 const WATCH_SPAN: Millis = Millis(1_000);

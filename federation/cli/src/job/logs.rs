@@ -4,30 +4,18 @@ use clap::Args;
 use federation_client::Client;
 use federation_client::jobs::logs::LogStreams;
 use federation_client::jobs::logs::follow::Follower;
-use federation_client::jobs::logs::{self, LogWriter, Selection, Sink, Tasks, one_of};
+use federation_client::jobs::logs::{self, Selection, Tasks, one_of};
 use federation_client::jobs::show::select;
 use federation_client::jobs::wait::find;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::output::{self, Console};
 use specs::id::{Epoch, JobId};
 use specs::unit::Instant;
 use specs::wire::agent::LogStream;
 use specs::wire::method::Method;
 
 use super::wait;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output::{self, Console};
-
-impl LogWriter for Console {
-    type Error = Failure;
-
-    async fn write(&mut self, sink: Sink, data: Vec<u8>) -> Outcome<()> {
-        match sink {
-            Sink::Stdout => output::bytes(&data)?,
-            Sink::Stderr => output::error_bytes(&data),
-        }
-        Ok(())
-    }
-}
 
 pub(crate) async fn run(app: &App, args: LogsArgs) -> Outcome<()> {
     let LogsArgs { task, rank, stderr, tail, .. } = args;

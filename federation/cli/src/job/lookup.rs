@@ -1,9 +1,8 @@
 //! Looks up the states of many jobs with as few requests as the site's controllers allow.
 
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::{self, Terminal};
 use specs::fault::Fault;
-
-use crate::error::{Failure, Outcome};
-use crate::output::{self, Terminal};
 
 /// Prints each error, and exits with the code of the first.
 pub(super) fn report(faults: Vec<Fault>, terminal: Terminal) -> Outcome<()> {

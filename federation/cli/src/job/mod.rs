@@ -27,12 +27,12 @@ mod wait;
 mod why;
 
 use clap::Subcommand;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output;
 use specs::jobfile;
 
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
-use crate::output;
 use args::{JobCancelArgs, JobCheckArgs, JobShowArgs};
 use list::JobListArgs;
 use logs::LogsArgs;

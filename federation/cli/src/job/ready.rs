@@ -4,15 +4,15 @@ use federation_client::Client;
 use federation_client::documents::to_json;
 use federation_client::jobs::session::TaskAccess;
 use federation_client::jobs::wait::find;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::Format;
+use federation_terminal::output::{self, Output, note};
 use federation_web::{JobReadiness, ReplicaTable};
 use specs::unit::Millis;
 use specs::wire::session::{JobTask, SessionKind};
 
 use super::wait::with_deadline;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::Format;
-use crate::output::{self, Output, note};
 
 const CHECK_INTERVAL: Millis = Millis(1_000);
 

@@ -3,13 +3,12 @@
 use clap::Args;
 use federation_client::display::span;
 use federation_client::jobs::restart::restart;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::id::Epoch;
 use specs::wire::client::JobState;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
-use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct RestartArgs {

@@ -3,14 +3,13 @@
 use clap::Args;
 use federation_client::display::span;
 use federation_client::documents::job::name;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::{FormatArgs, parse_span};
+use federation_terminal::output::note;
 use specs::unit::Millis;
 use specs::wire::client::{JobSet, JobState};
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::{FormatArgs, parse_span};
-use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {

@@ -6,6 +6,10 @@ use federation_client::documents::job_file::{EnvValues, job_file_text};
 use federation_client::documents::{Listed, bucket, job_files, to_json};
 use federation_client::jobs::lookup::lookup_fault;
 use federation_client::jobs::show::{Extent, ShownJobs, read};
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::{self, Output, note, pairs};
 use serde_json::json;
 use specs::job::progress::PROGRESS_RESOLUTION;
 use specs::unit::{Millis, Timestamp};
@@ -16,10 +20,6 @@ use super::args::{JobShowArgs, ShowFormat};
 use super::cancel::by_state;
 use super::describe::{gang, spec_rows};
 use super::lookup;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::{Format, FormatArgs};
-use crate::output::{self, Output, note, pairs};
 
 pub(crate) async fn run(app: &App, args: JobShowArgs) -> Outcome<()> {
     let mut client = app.client()?;

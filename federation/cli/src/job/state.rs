@@ -4,16 +4,16 @@ use clap::Args;
 use federation_client::documents::job::{cause_text, status_word};
 use federation_client::jobs::lookup::read;
 use federation_client::jobs::wait::states;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::{self, Output};
 use serde_json::{Value, json};
 use specs::fault::Fault;
 use specs::unit::Millis;
 use specs::wire::listing::{JobMatch, JobStatus};
 
 use super::{lookup, wait};
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::{Format, FormatArgs};
-use crate::output::{self, Output};
 
 /// The interval between the requests of `--watch`.
 const WATCH_INTERVAL: Millis = Millis(500);

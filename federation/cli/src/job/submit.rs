@@ -11,6 +11,10 @@ use federation_client::jobs::files::upload::PendingUploads;
 use federation_client::jobs::submit::new_request_id;
 use federation_client::jobs::wait::all_complete;
 use federation_client::{Client, ClientError, ClientResult, jobs};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::{self, Console, Output, note};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::{JobId, RequestId};
@@ -21,10 +25,6 @@ use super::flags::JobFlags;
 use super::input::{self, Input};
 use super::session::interactive;
 use super::{cost, dependencies, logs, wait};
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs};
-use crate::output::{self, Console, Output, note};
 
 /// The default name of an interactive job.
 const INTERACTIVE_NAME: &str = "interactive";

@@ -4,6 +4,9 @@ use federation_client::documents::job;
 use federation_client::documents::job::state_word;
 use federation_client::jobs::wait::{CompletedJobs, all_complete, find};
 use federation_client::{ClientError, display};
+use federation_terminal::app::{App, unless_interrupted};
+use federation_terminal::error::{EXIT_NOT_THE_JOB, EXIT_TIMED_OUT, Failure, Outcome};
+use federation_terminal::output::{self, Output, note};
 use specs::fault::FaultCode;
 use specs::id::JobId;
 use specs::released::reason;
@@ -14,9 +17,6 @@ use specs::wire::method::Method;
 
 use super::show::details;
 use crate::access::refusal::name_method;
-use crate::app::{App, unless_interrupted};
-use crate::error::{EXIT_NOT_THE_JOB, EXIT_TIMED_OUT, Failure, Outcome};
-use crate::output::{self, Output, note};
 
 pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     let begun = app.env().clock.now();

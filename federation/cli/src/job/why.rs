@@ -4,15 +4,14 @@ use federation_client::documents::job::{cause_text, name, state_text};
 use federation_client::documents::to_json;
 use federation_client::documents::why::JobWhyDocument;
 use federation_client::jobs::files::results;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::Format;
+use federation_terminal::output::{Output, clean_lines, raw_note};
 use specs::released::reason;
 use specs::wire::client::{JobSelector, QueueWhy};
 use specs::wire::failure::JobFailure;
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::Format;
-use crate::output::{Output, clean_lines, raw_note};
 
 pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     let mut client = app.client()?;

@@ -3,17 +3,16 @@
 use clap::Subcommand;
 use federation_client::documents::burn_in::BurnInRow;
 use federation_client::pages;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{FormatArgs, parse_gpu};
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::gpu::BurnInTier;
 use specs::id::{GpuIndex, NodeId};
 use specs::wire::client::BurnInStart;
 use specs::wire::listing::GpuList;
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{FormatArgs, parse_gpu};
-use crate::output::note;
 
 pub(crate) async fn run(app: &App, command: BurnInCommand) -> Outcome<()> {
     match command {

@@ -5,6 +5,10 @@ use std::collections::BTreeSet;
 use clap::Args;
 use federation_client::jobs::submit::new_request_id;
 use federation_client::{Client, pages};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::NodeId;
 use specs::node_names::NodeNames;
@@ -16,10 +20,6 @@ use specs::wire::network_check::{CheckedNode, NetworkVerdict, NodeCheckNetwork};
 
 use super::isolation::first_names;
 use super::wait::wait_for;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::FormatArgs;
-use crate::output::note;
 
 const POLL_INTERVAL: Millis = Millis(250);
 

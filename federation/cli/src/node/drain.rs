@@ -2,6 +2,9 @@
 
 use federation_client::display::{self, joined};
 use federation_client::{Client, pages};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::NodeId;
 use specs::unit::Timestamp;
@@ -10,9 +13,6 @@ use specs::wire::method::rpc;
 
 use super::reboot;
 use super::wait::{POLL_INTERVAL, wait_for};
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output::note;
 
 pub(super) async fn run(app: &App, requests: Vec<NodeDrain>, waits: bool) -> Outcome<()> {
     let begun = app.env().clock.now();

@@ -2,6 +2,10 @@
 
 use clap::Subcommand;
 use federation_client::display;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::{Output, note};
 use specs::fault::FaultCode;
 use specs::id::{NodeId, TokenId};
 use specs::node_names::NodeNames;
@@ -9,10 +13,6 @@ use specs::unit::Millis;
 use specs::wire::client::{Empty, NodeEnroll, NodesEnroll, TokenIssued, TokenRemove};
 use specs::wire::method::rpc;
 
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::FormatArgs;
-use crate::output::{Output, note};
 use crate::site::peering::print_token;
 
 const AGENT_COMMAND: &str = "gpu-agent run --token-file - --dir DIR";

@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 
 use federation_controller::Findings;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::output::note;
 use specs::id::NodeId;
 use specs::wire::client::NodeView;
 use specs::wire::failure::{ClearNodeFailures, FAILURE_DAYS};
 use specs::wire::method::rpc;
 
 use super::isolation::first_names;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::output::note;
 
 pub(super) async fn clear(app: &App, node: NodeId) -> Outcome<()> {
     let mut client = app.client()?;

@@ -10,6 +10,10 @@ use std::process::Stdio;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use federation_client::{Client, display, pages};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::parse_span;
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::NodeId;
 use specs::unit::{Instant, Millis};
@@ -17,11 +21,6 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{NodeFence, NodeState, NodeView};
 use specs::wire::method::rpc;
 use tokio::process::Command;
-
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::parse_span;
-use crate::output::note;
 
 /// The placeholder for the node's name in the fence command.
 const NODE: &str = "{node}";

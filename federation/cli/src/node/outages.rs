@@ -2,13 +2,13 @@
 
 use federation_client::display;
 use federation_client::documents::node::OutageRow;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
 use specs::unit::Timestamp;
 use specs::wire::client::NodeView;
 
 use super::all;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
 
 pub(super) async fn list(app: &App, format: FormatArgs) -> Outcome<()> {
     let (views, stale) = all(app).await?;

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use federation_client::{Client, display, pages};
 use federation_controller::Findings;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::NodeId;
 use specs::unit::{Millis, Timestamp};
@@ -13,9 +16,6 @@ use specs::wire::node::{NodeReboot, RebootPhase};
 
 use super::wait::{POLL_INTERVAL, wait_for};
 use crate::access::refusal::name_method;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output::note;
 
 /// `doctor` warns of a node that has not come back after this long.
 const OVERDUE_AFTER: Millis = Millis(30 * 60_000);

@@ -1,13 +1,12 @@
 //! `federation node rename`.
 
 use federation_client::pages;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::output::note;
 use specs::id::NodeId;
 use specs::wire::method::rpc;
 use specs::wire::node::NodeRename;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::output::note;
 
 pub(super) async fn run(app: &App, node: NodeId, name: NodeId) -> Outcome<()> {
     let mut client = app.client()?;

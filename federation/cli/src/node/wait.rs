@@ -1,11 +1,10 @@
 //! Waits for a drain, a reboot or a removal to complete.
 
 use federation_client::display;
+use federation_terminal::app::{App, unless_interrupted};
+use federation_terminal::error::{EXIT_TIMED_OUT, Failure, Outcome};
+use federation_terminal::output::note;
 use specs::unit::{Instant, Millis};
-
-use crate::app::{App, unless_interrupted};
-use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
-use crate::output::note;
 
 /// The poll interval while waiting for a drain or a reboot.
 pub(super) const POLL_INTERVAL: Millis = Millis(1_000);

@@ -2,6 +2,9 @@
 
 use federation_client::Client;
 use federation_client::display::joined;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::{ask_user, note};
 use specs::fault::FaultCode;
 use specs::id::{AccountId, Revision};
 use specs::job::files::size_text;
@@ -9,9 +12,6 @@ use specs::wire::client::{AccountContents, PurgeRequest, QuotaListRequest};
 use specs::wire::method::rpc;
 
 use crate::access::confirmation::Unconfirmed;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output::{ask_user, note};
 
 pub(super) struct PurgeOptions {
     pub(super) is_confirmed: bool,

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use federation_replay::{fgd, queue, spill};
+use federation_terminal::options::{FormatArgs, parse_span};
 use specs::unit::Millis;
-
-use crate::options::{FormatArgs, parse_span};
 
 /// Most seeds of one command.
 const SEEDS_MAX: u64 = 10_000;

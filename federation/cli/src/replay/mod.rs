@@ -10,6 +10,10 @@ use federation_replay::fgd::cluster::{Cluster, ClusterError};
 use federation_replay::read::{Progress, ReadError};
 use federation_replay::trace::{JobRow, Needs, read_jobs, read_nodes};
 use federation_replay::{fgd, queue, spill};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::note;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -17,10 +21,6 @@ use specs::fault::FaultCode;
 use specs::text::error_chain;
 use specs::unit::Timestamp;
 
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs};
-use crate::output::note;
 use args::{FgdArgs, QueueArgs, SpillArgs};
 
 pub(crate) use args::ReplayCommand;

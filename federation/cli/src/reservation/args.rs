@@ -1,13 +1,12 @@
 //! Arguments of `federation reservation`.
 
 use clap::{Args, Subcommand};
+use federation_terminal::options::{FormatArgs, parse_gpus, parse_span};
 use jiff::Span;
 use jiff::tz::TimeZone;
 use specs::id::{AccountId, GpuClass, NodeId, ReservationName};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::Period;
-
-use crate::options::{FormatArgs, parse_gpus, parse_span};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReservationCommand {

@@ -5,6 +5,9 @@ pub(crate) mod args;
 use federation_client::Client;
 use federation_client::display::{self, joined};
 use federation_client::documents::reservation::state;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::{Output, note};
 use jiff::tz::TimeZone;
 use specs::fault::FaultCode;
 use specs::id::{AccountId, ReservationName};
@@ -17,9 +20,6 @@ use specs::wire::client::{
 use specs::wire::method::rpc;
 
 use crate::access::hidden::jobs_text;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output::{Output, note};
 use args::{CreateArgs, Moment, ReservationCommand, repeated};
 
 /// The default of `--until`.

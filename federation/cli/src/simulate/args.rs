@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use clap::Args;
 use federation_replay::simulate::sweep::{Goal, Sweep};
 use federation_replay::simulate::{LOAD_MAX, SiteSetting, SiteSetup};
+use federation_terminal::options::{FormatArgs, parse_span};
 use specs::id::SiteId;
 use specs::unit::Millis;
 
 use super::failures::FailureArgs;
-use crate::options::{FormatArgs, parse_span};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]

@@ -5,14 +5,14 @@ use federation_client::documents::{Item, Listed};
 use federation_replay::simulate::{
     CheckpointCycle, FAILURE_RATE_MAX, FAILURE_SPAN_MAX, GoodputShares, NodeFailures, Report,
 };
+use federation_terminal::error::Outcome;
+use federation_terminal::options::{Format, parse_span};
+use federation_terminal::output::{Output, line};
 use serde_json::{Value, json};
 use specs::unit::{Millis, Timestamp};
 
 use super::KIND;
 use super::tables::percent;
-use crate::error::Outcome;
-use crate::options::{Format, parse_span};
-use crate::output::{Output, line};
 
 #[derive(Debug, Args)]
 #[group(conflicts_with_all = ["scenario", "schema"], requires = "failure_rate")]

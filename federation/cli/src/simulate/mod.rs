@@ -17,13 +17,13 @@ use federation_replay::simulate::{
     PlannerPolicy, Report, Scenario, SimulateError, SiteSetup, Source, html, simulate,
 };
 use federation_replay::trace::{Needs, read_jobs};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::Format;
+use federation_terminal::output::{line, note};
 use specs::fault::FaultCode;
 use specs::id::SiteId;
 
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::Format;
-use crate::output::{line, note};
 use crate::replay::{Bar, document, read_failure};
 use failures::{goodput_lines, print_goodput};
 use tables::{CaseLine, GangLine, SiteLine, TrialLine};

@@ -2,6 +2,10 @@
 
 use clap::{Args, Subcommand};
 use federation_client::documents::costs::CostsRow;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{FormatArgs, parse_span};
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::GpuClass;
 use specs::unit::{MicroEuro, Millis};
@@ -11,12 +15,8 @@ use specs::wire::method::rpc;
 
 use super::requests::{all, change};
 use super::weights::own_weights;
-use crate::app::App;
 use crate::decimal::{parse_euros, parse_thousandths};
-use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses};
-use crate::options::{FormatArgs, parse_span};
-use crate::output::note;
 
 pub(crate) async fn run(app: &App, command: CostsCommand) -> Outcome<()> {
     match command {

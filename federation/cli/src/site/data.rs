@@ -2,6 +2,10 @@
 
 use clap::{Args, Subcommand};
 use federation_client::documents::data_set::DataRow;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::id::{AccountId, Country, DataName, SiteId};
 use specs::signals::DataSet;
 use specs::version::ClusterVersion;
@@ -9,10 +13,6 @@ use specs::wire::client::{Empty, RemoveDataSetRequest, SetDataSetRequest, SiteVi
 use specs::wire::method::rpc;
 
 use super::requests::{all, change};
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
-use crate::output::note;
 
 pub(crate) async fn run(app: &App, command: DataCommand) -> Outcome<()> {
     match command {

@@ -3,6 +3,10 @@
 use clap::{Args, Subcommand};
 use federation_client::Client;
 use federation_client::documents::lending::LendRuleRow;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::{FormatArgs, parse_gpus, parse_span};
+use federation_terminal::output::note;
 use specs::id::{GpuClass, SiteId};
 use specs::site::{LendTerms, Notice};
 use specs::unit::{GpuCount, Millis};
@@ -12,11 +16,7 @@ use specs::wire::method::rpc;
 
 use super::lending::print_recalled;
 use super::settings;
-use crate::app::App;
-use crate::error::Outcome;
 use crate::gpu::classes::{ClassScope, SiteClasses};
-use crate::options::{FormatArgs, parse_gpus, parse_span};
-use crate::output::note;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LendCommand {

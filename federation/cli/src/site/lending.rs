@@ -3,15 +3,14 @@
 use clap::Subcommand;
 use federation_client::documents::lending::RecalledGuest;
 use federation_client::pages;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::note;
 use specs::id::SiteId;
 use specs::version::ClusterVersion;
 use specs::wire::client::{GrantViews, LoanView, LoanViews, RecallRequest, RecalledGuests};
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::{Format, FormatArgs};
-use crate::output::note;
 
 /// `federation grant …`.
 pub(crate) async fn grants(app: &App, command: ListCommand) -> Outcome<()> {

@@ -2,16 +2,16 @@
 
 use clap::Subcommand;
 use federation_client::documents::link::LinkRow;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::id::SiteId;
 use specs::signals::{LINK_MBIT_DEFAULT, Link};
 use specs::wire::client::SetLinkRequest;
 use specs::wire::method::rpc;
 
 use super::requests::{all, change};
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
-use crate::output::note;
 
 pub(crate) async fn run(app: &App, command: LinkCommand) -> Outcome<()> {
     match command {

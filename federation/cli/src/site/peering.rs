@@ -5,6 +5,11 @@ use std::path::Path;
 use clap::Args;
 use federation_client::Client;
 use federation_client::display::{self, moment_ms};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::input_file;
+use federation_terminal::options::{Format, FormatArgs, parse_span};
+use federation_terminal::output::{self, Output, note};
 use serde_json::json;
 use specs::fault::FaultCode;
 use specs::id::SiteId;
@@ -13,11 +18,6 @@ use specs::wire::client::{Empty, SiteInvite, SiteJoin, SiteJoined, SiteViews, To
 use specs::wire::method::rpc;
 
 use super::is_connected;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::input_file;
-use crate::options::{Format, FormatArgs, parse_span};
-use crate::output::{self, Output, note};
 
 /// Longest token that is read from stdin, in bytes.
 pub(crate) const TOKEN_BYTES_MAX: u64 = 16 << 10;

@@ -2,17 +2,16 @@
 //! the firewall changes that it needs.
 
 use federation_client::documents::probe::ProbeReport;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::SiteId;
 use specs::unit::Millis;
 use specs::wire::client::{SiteProbe, SiteProbed};
 use specs::wire::method::rpc;
 use specs::wire::peer::DialResult;
-
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::FormatArgs;
-use crate::output::note;
 
 /// How long a controller may measure.
 const WAIT: Millis = Millis(28_000);

@@ -1,11 +1,10 @@
 //! Requests that several `site` subcommands send.
 
 use federation_client::Stale;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
 use specs::wire::client::{Empty, SiteViews};
 use specs::wire::method::Rpc;
-
-use crate::app::App;
-use crate::error::Outcome;
 
 pub(crate) async fn all(
     app: &App,

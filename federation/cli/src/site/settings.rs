@@ -4,6 +4,10 @@ use std::net::ToSocketAddrs;
 
 use clap::Args;
 use federation_client::{Client, display};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs, parse_span};
+use federation_terminal::output::{note, pairs};
 use serde_json::json;
 use specs::codec::OrDefault;
 use specs::fault::FaultCode;
@@ -17,12 +21,8 @@ use specs::unit::Millis;
 use specs::version::{ClusterVersion, UPGRADE_HINT};
 use specs::wire::method::rpc;
 
-use crate::app::App;
 use crate::controller::args::{IsolationArgs, TermsArgs, parse_lend};
-use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses, warn_of_shadowed};
-use crate::options::{Format, FormatArgs, parse_span};
-use crate::output::{note, pairs};
 
 #[derive(Debug, Args)]
 pub(crate) struct SiteSetArgs {

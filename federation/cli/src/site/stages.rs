@@ -4,6 +4,10 @@ use clap::Args;
 use federation_client::display::moment;
 use federation_client::documents::site::stage_word;
 use federation_client::pages;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::id::SiteId;
 use specs::site::PeeringStage;
 use specs::unit::Millis;
@@ -12,10 +16,6 @@ use specs::wire::client::{LoanViews, PeeringRequest, PeeringView};
 use specs::wire::method::rpc;
 
 use super::lend_rules::parse_span_or_zero;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
-use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct PeerDrainArgs {

@@ -2,6 +2,10 @@
 
 use clap::{Args, Subcommand};
 use federation_client::documents::weights::WeightsRow;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{FormatArgs, parse_span};
+use federation_terminal::output;
 use specs::signals::Weights;
 use specs::unit::{MicroEuro, Millis};
 use specs::wire::client::{SetWeightsRequest, SiteView};
@@ -9,11 +13,7 @@ use specs::wire::method::rpc;
 
 use super::lend_rules::parse_span_or_zero;
 use super::requests::{all, change};
-use crate::app::App;
 use crate::decimal::{parse_euros, parse_millionths, parse_thousandths};
-use crate::error::{Failure, Outcome};
-use crate::options::{FormatArgs, parse_span};
-use crate::output;
 
 pub(crate) async fn run(app: &App, command: WeightsCommand) -> Outcome<()> {
     match command {

@@ -5,10 +5,9 @@ use std::path::Path;
 use std::{env, fs, io};
 
 use federation_slurm::commands;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
-
-use crate::error::{Failure, Outcome};
-use crate::output::note;
 
 /// `srun` works only in a job, but submitit detects Slurm by it.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {

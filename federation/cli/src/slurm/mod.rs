@@ -9,14 +9,14 @@ use std::process::Command;
 
 use federation_client::Client;
 use federation_slurm::commands::{self, Invocation, Site};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 use specs::wire::method::Method;
 use tokio::runtime::Runtime;
 
 use crate::access::login;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
 
 /// How long a call is repeated. Most tools give up a whole workflow when one command fails, and
 /// some end a command after a minute.

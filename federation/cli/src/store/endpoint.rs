@@ -3,6 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::input_file;
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -13,12 +18,6 @@ use specs::wire::client::{
     BucketEndpoint, BucketKeyNames, ENDPOINT_CA_BYTES_MAX, Empty, EndpointAdd, EndpointRemove,
 };
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::input_file;
-use crate::options::FormatArgs;
-use crate::output::note;
 
 const KEY_ID_DEFAULT: &str = "AWS_ACCESS_KEY_ID";
 

@@ -9,6 +9,10 @@ pub(crate) mod supervisor;
 use clap::{Args, Subcommand};
 use federation_client::Client;
 use federation_controller::{Finding, Findings};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::StoreId;
 use specs::job::files::size_text;
@@ -18,11 +22,7 @@ use specs::wire::client::{Empty, StoreRemove};
 use specs::wire::method::rpc;
 
 use crate::access::confirmation::Unconfirmed;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
 use crate::node::wait::wait_for;
-use crate::options::FormatArgs;
-use crate::output::note;
 
 const FEATURE: &str = "a store";
 const POLL_INTERVAL: Millis = Millis(500);

@@ -5,15 +5,14 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueHint};
 use federation_client::Client;
 use federation_client::jobs::files::recovered;
+use federation_terminal::app::{App, unless_interrupted};
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{FormatArgs, local_path};
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::{JobId, NodeId};
 use specs::wire::client::{RecoveredRemove, RecoveredResults};
 use specs::wire::method::rpc;
-
-use crate::app::{App, unless_interrupted};
-use crate::error::{Failure, Outcome};
-use crate::options::{FormatArgs, local_path};
-use crate::output::note;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RecoveredCommand {

@@ -12,6 +12,10 @@ use fabric_quic::env::abort_on_panic;
 use federation_store::{
     DiskSpace, GUEST_PERCENT_DEFAULT, SpaceLimits, StoreDirectory, StoreOptions,
 };
+use federation_terminal::app::{App, shutdown_signal};
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::parse_bytes;
+use federation_terminal::output::{self, note};
 use rustix::process::{Pid, Signal};
 use specs::fault::{Fault, FaultCode};
 use specs::id::StoreId;
@@ -20,10 +24,6 @@ use specs::version::ClusterVersion;
 use specs::wire::method::rpc;
 
 use super::FEATURE;
-use crate::app::{App, shutdown_signal};
-use crate::error::{Failure, Outcome};
-use crate::options::parse_bytes;
-use crate::output::{self, note};
 
 /// The directory of the store that the installed service runs.
 const SERVICE_DIR: &str = "/var/lib/spillway/store";

@@ -11,6 +11,8 @@ use federation_controller::{
     BuiltInStoreConfig, PendingRestore, STORE_DIR, STORE_REMOVED_FILE, StoreListen,
 };
 use federation_store::{PORT_DEFAULT, StoreDirectory, StoredIdentity};
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::note;
 use serde_json::{Value, json};
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -20,8 +22,6 @@ use specs::wire::client::SoleFiles;
 
 use super::serve::parse_address;
 use crate::controller::absolute;
-use crate::error::{Failure, Outcome};
-use crate::output::note;
 
 /// Default ports lie above those that Linux assigns to clients, so that no client has one at a later
 /// start. They follow from the controller's port, so that the sites of one machine get different ones

@@ -4,6 +4,10 @@ use clap::{ArgGroup, Args, Subcommand};
 use federation_client::Client;
 use federation_client::usage::period::parse_month;
 use federation_client::usage::{self, UsageRows};
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::id::{AccountId, RequestId};
 use specs::usage::{AccountCredit, CreditAmount, CreditKey, MICROS_PER_HOUR, TimeSpan};
 use specs::version::ClusterVersion;
@@ -11,10 +15,6 @@ use specs::wire::client::{CreditRequest, Empty, UsageQuery, UsageRow, UsageView}
 use specs::wire::method::rpc;
 
 use super::query;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
-use crate::output::note;
 use crate::quota::budget::parse_amount;
 
 #[derive(Debug, Subcommand)]

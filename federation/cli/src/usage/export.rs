@@ -3,13 +3,13 @@
 use clap::Args;
 use federation_client::usage::period::parse_month;
 use federation_client::usage::{self, UsagePages, focus};
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::output::{self, note};
 use specs::usage::TimeSpan;
 use specs::wire::client::UsageView;
 
 use super::query;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::output::{self, note};
 
 #[derive(Debug, Args)]
 pub(crate) struct UsageExportArgs {

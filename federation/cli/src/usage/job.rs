@@ -6,13 +6,13 @@ use federation_client::documents::usage::{
     GoodputDocument, RowMoney, UsageDocument, figure_text, loss_text,
 };
 use federation_client::usage::{UsageRows, of_job};
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::Format;
+use federation_terminal::output::{self, Output};
 use specs::usage::Goodput;
 
 use super::query;
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::Format;
-use crate::output::{self, Output};
 
 pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
     let report = query::rows(app, of_job(&job)).await?;

@@ -11,10 +11,9 @@ mod statement;
 use std::path::PathBuf;
 
 use clap::Subcommand;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
 
 pub(crate) async fn run(app: &App, command: UsageCommand) -> Outcome<()> {
     match command {

@@ -2,6 +2,10 @@
 
 use clap::{Args, Subcommand};
 use federation_client::Client;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::FormatArgs;
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::id::{AccountId, GpuClass};
 use specs::usage::PriceScope;
@@ -9,11 +13,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{Empty, SetPriceRequest, TenantPrice, TenantPrices};
 use specs::wire::method::rpc;
 
-use crate::app::App;
-use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses};
-use crate::options::FormatArgs;
-use crate::output::note;
 use crate::site::costs::parse_price;
 
 #[derive(Debug, Subcommand)]

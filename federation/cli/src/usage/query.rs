@@ -2,12 +2,11 @@
 
 use federation_client::Client;
 use federation_client::usage::UsageRows;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
 use specs::fault::FaultCode;
 use specs::version::ClusterVersion;
 use specs::wire::client::UsageQuery;
-
-use crate::app::App;
-use crate::error::{Failure, Outcome};
 
 pub(super) async fn connect(app: &App) -> Outcome<Client> {
     let mut client = app.client()?;

@@ -6,16 +6,16 @@ use federation_client::documents::usage::{PeerUsage, RowMoney, figure_text};
 use federation_client::usage::period::{parse_day, parse_month};
 use federation_client::usage::report::{UsageGrouping, parse_grouping};
 use federation_client::usage::{self, UsageRows};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs};
+use federation_terminal::output::{self, line, note};
 use specs::id::AccountId;
 use specs::unit::Timestamp;
 use specs::usage::TimeSpan;
 use specs::wire::client::{UsageQuery, UsageRow, UsageView};
 
 use super::query;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs};
-use crate::output::{self, line, note};
 
 #[derive(Debug, Args)]
 pub(crate) struct UsageReportArgs {

@@ -10,6 +10,11 @@ use federation_client::documents::usage::six_decimals;
 use federation_client::statement::{self, CloseStatus, StatementTotals, fingerprint};
 use federation_client::usage::MissingUsage;
 use federation_client::usage::period::parse_month;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::input_file;
+use federation_terminal::options::Format;
+use federation_terminal::output::{self, Output, note};
 use serde_json::{Value, json};
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -19,11 +24,6 @@ use specs::wire::client::{StatementPage, StatementQuery};
 use specs::wire::method::rpc;
 
 use super::query;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::input_file;
-use crate::options::Format;
-use crate::output::{self, Output, note};
 
 /// About 30 million records.
 const STATEMENT_BYTES_MAX: u64 = 16 << 30;

@@ -9,16 +9,15 @@ use federation_client::jobs::files::copy::{Copier, CopyRequest};
 use federation_client::jobs::files::{self, FEATURE};
 use federation_client::jobs::show::{Extent, read};
 use federation_client::{Client, display, documents};
+use federation_terminal::app::{App, unless_interrupted};
+use federation_terminal::error::{EXIT_TIMED_OUT, Failure, Outcome};
+use federation_terminal::options::local_path;
+use federation_terminal::output::{self, note};
 use specs::fault::FaultCode;
 use specs::id::{JobId, NodeId};
 use specs::job::files::normalize;
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobState, JobView};
-
-use crate::app::{App, unless_interrupted};
-use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
-use crate::options::local_path;
-use crate::output::{self, note};
 
 #[derive(Debug, Args)]
 pub(crate) struct CopyArgs {

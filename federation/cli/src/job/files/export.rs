@@ -2,14 +2,14 @@
 
 use clap::Args;
 use federation_client::jobs::files::exports;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::note;
 use specs::fault::FaultCode;
 use specs::version::ClusterVersion;
 use specs::wire::client::{BucketTaskState, ExportRequest, JobFilesView};
 
-use crate::app::App;
-use crate::error::{Failure, Outcome};
 use crate::job::wait::with_deadline;
-use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct FilesExportArgs {

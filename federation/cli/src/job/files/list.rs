@@ -2,10 +2,9 @@
 
 use clap::Args;
 use federation_client::jobs::files::list;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::options::FormatArgs;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::options::FormatArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct FilesListArgs {

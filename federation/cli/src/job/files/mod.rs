@@ -6,9 +6,8 @@ mod list;
 mod remove;
 
 use clap::Subcommand;
-
-use crate::app::App;
-use crate::error::Outcome;
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum FilesCommand {

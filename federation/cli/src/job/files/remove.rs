@@ -2,14 +2,13 @@
 
 use federation_client::display::files_text;
 use federation_client::jobs::files::{FEATURE, read};
+use federation_terminal::app::App;
+use federation_terminal::error::Outcome;
+use federation_terminal::output::note;
 use specs::job::files::{Folder, size_text};
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobFilesView, JobSelector};
 use specs::wire::method::rpc;
-
-use crate::app::App;
-use crate::error::Outcome;
-use crate::output::note;
 
 pub(super) async fn run(app: &App, jobs: Vec<String>) -> Outcome<()> {
     let mut client = app.client()?;

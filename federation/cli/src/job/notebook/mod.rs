@@ -12,6 +12,10 @@ use federation_client::documents::to_json;
 use federation_client::jobs::files::copy::{Copier, CopyRequest};
 use federation_client::jobs::notebook::{self, DEFAULT_NOTEBOOK, NotebookName};
 use federation_client::jobs::show::{self, Extent};
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs, local_path, parse_span};
+use federation_terminal::output::{ask_user, note, pairs};
 use specs::fault::FaultCode;
 use specs::id::{AccountId, ExposedName, UserId};
 use specs::job::files::size_text;
@@ -22,10 +26,6 @@ use specs::wire::method::rpc;
 use specs::wire::notebook::{NotebookImages, NotebookSettingsChange, NotebookView};
 
 use super::wait::with_deadline;
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs, local_path, parse_span};
-use crate::output::{ask_user, note, pairs};
 use start::NotebookStartArgs;
 
 const POLL_INTERVAL: Millis = Millis(250);

@@ -10,6 +10,12 @@ use federation_client::jobs::notebook::{
     self, DEFAULT_NOTEBOOK, NotebookName, NotebookOptions, StartedNotebook,
 };
 use federation_client::jobs::wait::{WAIT_SPAN, changed, current};
+use federation_terminal::app::App;
+use federation_terminal::browser::open_browser;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::options::{Format, FormatArgs, parse_span};
+use federation_terminal::output::{self, note};
+use federation_web::WebOptions;
 use federation_web::WebServer;
 use specs::fault::FaultCode;
 use specs::id::{AccountId, ExposedName};
@@ -19,16 +25,11 @@ use specs::wire::client::{Empty, JobSelector, JobState, JobView};
 use specs::wire::method::rpc;
 use specs::wire::notebook::{NotebookSettings, NotebookView};
 
-use crate::app::App;
 use crate::context::server_client::server_client;
-use crate::error::{Failure, Outcome};
 use crate::job::flags::data_entry;
 use crate::job::session::target::{describe, until_signal, wait_for_start};
 use crate::job::wait::with_deadline;
 use crate::job::{ready, secrets};
-use crate::options::{Format, FormatArgs, parse_span};
-use crate::output::{self, note};
-use crate::web::{open_browser, personal_options};
 
 #[derive(Debug, Args)]
 pub(super) struct NotebookStartArgs {
@@ -159,7 +160,7 @@ pub(super) async fn run(app: &App, args: NotebookStartArgs) -> Outcome<()> {
         return args.print(app, &started, Some(url));
     }
     let (of_server, saving) = server_client(app)?;
-    let options = personal_options((Ipv4Addr::LOCALHOST, args.port.unwrap_or(0)).into());
+    let options = WebOptions::personal((Ipv4Addr::LOCALHOST, args.port.unwrap_or(0)).into());
     let server = WebServer::bind(of_server, options).await?;
     let next = format!("&next=/auth/endpoint%3Flabel%3D{}", view.endpoint().label());
     args.print(app, &started, Some(server.link() + &next))?;

@@ -1,10 +1,10 @@
 use clap::Parser;
 use federation_client::documents::job_file::{EnvValues, as_file};
+use federation_terminal::error::Outcome;
 use specs::job::batch_script::BatchScript;
 use specs::unit::{Millis, Timestamp};
 
 use super::*;
-use crate::error::Outcome;
 use crate::job::input::{Input, from_script};
 
 #[derive(Parser)]

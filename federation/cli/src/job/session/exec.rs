@@ -7,6 +7,9 @@ use clap::Args;
 use fabric_quic::lane::session_stream::SessionStream;
 use federation_client::Client;
 use federation_client::jobs::session::TaskAccess;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::note;
 use specs::codec::Blob;
 use specs::wire::client::{JobState, JobView};
 use specs::wire::session::{JobTask, SessionCommand, SessionKind};
@@ -15,9 +18,6 @@ use super::standard_streams::{attach, has_terminal, terminal_request};
 use super::target::{
     TaskArgs, explain_end, find_job, not_the_command, require_running, until_signal,
 };
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExecArgs {

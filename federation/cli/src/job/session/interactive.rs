@@ -8,6 +8,9 @@ use federation_client::jobs::cancel::cancel;
 use federation_client::jobs::session::TaskAccess;
 use federation_client::jobs::submit::{new_request_id, submit};
 use federation_client::jobs::wait::{all_complete, current};
+use federation_terminal::app::App;
+use federation_terminal::error::{EXIT_INTERRUPTED, EXIT_TIMED_OUT, Failure, Outcome};
+use federation_terminal::output::note;
 use specs::codec::Blob;
 use specs::fault::FaultCode;
 use specs::id::JobId;
@@ -20,10 +23,7 @@ use specs::wire::session::{JobTask, SessionCommand, SessionKind};
 use super::exec::{exit_with, follow};
 use super::standard_streams::{EXIT_BROKEN_PIPE, has_terminal, terminal_request};
 use super::target::{explain_end, not_running, not_the_command, until_signal, wait_for_start};
-use crate::app::App;
-use crate::error::{EXIT_INTERRUPTED, EXIT_TIMED_OUT, Failure, Outcome};
 use crate::job::cost;
-use crate::output::note;
 
 /// In a job's spec, this command stands for the shell that the node chooses.
 pub(crate) const SHELL: &str = "$SHELL";

@@ -10,6 +10,9 @@ use federation_client::Client;
 use federation_client::documents::job::host_text;
 use federation_client::jobs::session::{NewSession, OpenSession, TaskAccess};
 use federation_client::jobs::wait::changed;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::{self, note};
 use futures::future::select_all;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
@@ -21,9 +24,6 @@ use tokio::sync::watch;
 use super::target::{
     TaskArgs, describe, find_job, not_running, not_the_command, until_signal, wait_for_start,
 };
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output::{self, note};
 
 const MASTER_PORT: &str = "MASTER_PORT";
 /// The pause before a session is opened again. It doubles up to [`PAUSE_MAX`].

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use fabric_quic::lane::session_stream::{CHUNK_BYTES, SessionStream, StreamReceiver, StreamSender};
 use federation_client::Client;
 use federation_client::jobs::session::{NewSession, OpenSession, TaskAccess};
+use federation_terminal::error::EXIT_NOT_THE_JOB;
+use federation_terminal::output::raw_note;
 use russh::server::{ChannelOpenHandle, Handle, Msg};
 use russh::{
     Channel, ChannelMsg, ChannelOpenFailure, ChannelReadHalf, ChannelWriteHalf, Disconnect,
@@ -20,8 +22,6 @@ use tokio::sync::{OnceCell, watch};
 
 use super::ssh_config::HOST_SUFFIX;
 use super::target::explain_end;
-use crate::error::EXIT_NOT_THE_JOB;
-use crate::output::raw_note;
 
 /// The number of the standard error in SSH (RFC 4254, 5.2).
 const STDERR: u32 = 1;

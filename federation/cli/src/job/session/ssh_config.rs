@@ -4,11 +4,10 @@ use std::{env, path};
 
 use clap::Args;
 use federation_slurm::script::quoted;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output;
 use specs::id::JobName;
-
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output;
 
 /// The end of the host names that stand for jobs.
 pub(super) const HOST_SUFFIX: &str = ".spillway";

@@ -7,6 +7,9 @@ use std::sync::Arc;
 use clap::Args;
 use federation_client::Client;
 use federation_client::jobs::session::TaskAccess;
+use federation_terminal::app::App;
+use federation_terminal::error::{Failure, Outcome};
+use federation_terminal::output::raw_note;
 use russh::keys::ssh_key::private::Ed25519Keypair;
 use russh::server::{
     Auth, ChannelOpenHandle, Config, Handle, Handler, Msg, Session, VerifiedPublicKey, run_stream,
@@ -21,9 +24,6 @@ use super::ssh_channel::{SFTP, SshTarget, fault_line};
 use super::ssh_config::HOST_SUFFIX;
 use super::ssh_reverse::{ReverseForwarder, ReverseListener};
 use super::target::{find_job, require_running};
-use crate::app::App;
-use crate::error::{Failure, Outcome};
-use crate::output::raw_note;
 
 /// The login name `task3` selects task 3.
 const TASK_PREFIX: &str = "task";

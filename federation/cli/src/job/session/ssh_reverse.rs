@@ -5,6 +5,7 @@ use std::sync::Once;
 use fabric_quic::env::Env;
 use fabric_quic::lane::session_stream::{SessionStream, StreamReceiver, StreamSender, lost};
 use federation_client::jobs::session::OpenSession;
+use federation_terminal::output::raw_note;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use russh::server::Handle;
@@ -15,7 +16,6 @@ use specs::wire::session::{IncomingConnection, ListenerEvent, StreamFrame};
 use tokio::sync::oneshot;
 
 use super::ssh_channel::{bridge_channel, fault_line};
-use crate::output::raw_note;
 
 const RETRY_PAUSE: Millis = Millis(500);
 const ORIGIN: &str = "127.0.0.1";

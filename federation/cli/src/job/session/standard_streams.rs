@@ -8,6 +8,7 @@ use std::os::fd::AsFd;
 use crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use fabric_files::directory::run_pooled;
 use fabric_quic::lane::session_stream::{CHUNK_BYTES, SessionStream, StreamReceiver, StreamSender};
+use federation_terminal::error::{Failure, Outcome};
 use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
@@ -15,8 +16,6 @@ use specs::codec::Blob;
 use specs::wire::client::Empty;
 use specs::wire::session::{StreamFrame, TerminalRequest, TerminalSize};
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::error::{Failure, Outcome};
 
 /// The exit code of a process whose reader has gone, as a shell reports it.
 pub(super) const EXIT_BROKEN_PIPE: u8 = 141;

@@ -7,15 +7,14 @@ use federation_client::Client;
 use federation_client::documents::job::{name, outcome_text, state_text};
 use federation_client::jobs::show::select;
 use federation_client::jobs::wait::{WAIT_SPAN, changed};
+use federation_terminal::app::App;
+use federation_terminal::error::{EXIT_INTERRUPTED, EXIT_NOT_THE_JOB, Failure, Outcome};
+use federation_terminal::output::{self, note};
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 use specs::wire::client::{JobSelector, JobState, JobView};
 use specs::wire::method::rpc;
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::app::App;
-use crate::error::{EXIT_INTERRUPTED, EXIT_NOT_THE_JOB, Failure, Outcome};
-use crate::output::{self, note};
 
 /// A wait shorter than this is not reported.
 const QUIET_SPAN: Millis = Millis(1_000);
