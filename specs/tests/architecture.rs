@@ -181,7 +181,13 @@ const CRATES: &[Rule] = &[
     },
     Rule {
         path: "federation/terminal",
-        may_use: &["specs", "federation/client", "fabric/quic", "fabric/daemon"],
+        may_use: &[
+            "specs",
+            "federation/state",
+            "federation/client",
+            "fabric/quic",
+            "fabric/daemon",
+        ],
         kind: Kind::Shell,
     },
     Rule {

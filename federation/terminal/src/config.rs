@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use fabric_quic::atomic_file::{self, Flush, PRIVATE_MODE};
 use federation_client::display::joined;
-use federation_controller::ADMIN;
+use federation_state::state::access::FIRST_ADMIN;
 use serde::{Deserialize, Serialize};
 use specs::address;
 use specs::fault::FaultCode;
@@ -124,7 +124,7 @@ impl Context {
         Self {
             servers: each_address(addresses).map(str::to_owned).collect(),
             credentials: credentials.to_owned(),
-            user: ADMIN.into(),
+            user: FIRST_ADMIN.into(),
         }
     }
 }

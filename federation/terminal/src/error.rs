@@ -96,7 +96,7 @@ impl Failure {
     }
 
     /// The text for stderr, in the format that scripts may rely on. Empty if there is none.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let (code, message, hint, request) = match self {
             Self::Fault { fault, request } => {
                 (fault.code, fault.message.clone(), fault.hint.as_str(), request.as_str())

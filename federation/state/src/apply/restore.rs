@@ -87,14 +87,14 @@ pub struct RestoreSummary {
 /// The rules of a restore. Tests disable one at a time to show that each is necessary.
 #[derive(Debug, Clone, Copy)]
 pub struct RestoreRules {
-    pub(crate) epochs_jump: bool,
+    pub epochs_jump: bool,
     /// False for the recoveries in the logs of earlier releases.
-    pub(crate) epochs_follow_clock: bool,
-    pub(crate) revision_jumps: bool,
-    pub(crate) grants_jump: bool,
+    pub epochs_follow_clock: bool,
+    pub revision_jumps: bool,
+    pub grants_jump: bool,
     pub leases_are_dissolved: bool,
-    pub(crate) waiting_jobs_are_lost: bool,
-    pub(crate) placement_is_held: bool,
+    pub waiting_jobs_are_lost: bool,
+    pub placement_is_held: bool,
 }
 
 impl RestoreRules {
@@ -284,7 +284,7 @@ fn end_guests(state: &mut State, done: &mut RestoreSummary, at: Timestamp) {
 }
 
 /// The outcome of an attempt that was still open in the backup.
-pub(crate) fn unknown() -> Outcome {
+pub fn unknown() -> Outcome {
     Outcome::of(Ending::Lost, "its site was restored from a backup")
 }
 
