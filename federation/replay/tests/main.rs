@@ -3,6 +3,7 @@
 mod elastic;
 mod everyday_inputs;
 mod failures;
+mod html;
 mod published;
 mod reading;
 mod rules;

@@ -12,7 +12,7 @@ use federation_replay::simulate::{
 use federation_replay::trace::JobRow;
 use specs::unit::Millis;
 
-fn job(submit_s: u64, gpus: u32, duration_s: u64) -> JobRow {
+pub(crate) fn job(submit_s: u64, gpus: u32, duration_s: u64) -> JobRow {
     let duration_s = Some(duration_s);
     JobRow { submit_s, gpus, duration_s, gpu_milli: 1_000, line: submit_s, ..JobRow::default() }
 }
@@ -35,7 +35,7 @@ fn scenario(sites: &[&str], rows: Vec<JobRow>) -> Scenario {
     }
 }
 
-fn run(sites: &[&str], rows: Vec<JobRow>) -> Report {
+pub(crate) fn run(sites: &[&str], rows: Vec<JobRow>) -> Report {
     simulate_checked(&scenario(sites, rows)).unwrap()
 }
 

@@ -1,14 +1,19 @@
-//! Draws plots as SVG. The page styles them by class.
+//! Computes the coordinates of plots. Their templates draw them as SVG, and the page styles them.
 
-use std::fmt::Write;
+use std::iter::successors;
+
+use askama::Template;
+use askama::filters::HtmlSafe;
 
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 220.0;
-/// The margins, which hold the labels of both axes.
+/// The edges of the area that holds the lines. The labels of both axes are outside it.
 const LEFT: f64 = 80.0;
-const RIGHT: f64 = 14.0;
+const RIGHT: f64 = WIDTH - 14.0;
 const TOP: f64 = 10.0;
-const BOTTOM: f64 = 42.0;
+const BOTTOM: f64 = HEIGHT - 42.0;
+/// A line with more points has no dots.
+const DOTS_MAX: usize = 40;
 /// The approximate number of labels on an axis.
 const TICKS: f64 = 5.0;
 /// Height of a bar, and of the gap between two groups of them.
@@ -18,18 +23,26 @@ const GAP: f64 = 10.0;
 const NAMES: f64 = 130.0;
 const VALUES: f64 = 76.0;
 
-/// One line of a plot.
-pub(super) struct PlotLine<'a> {
+/// An entry of a legend.
+#[derive(Clone, Copy)]
+pub(super) struct Key<'a> {
     pub(super) name: &'a str,
     /// The number of one of the page's colours, from 1.
-    pub(super) colour: u32,
-    pub(super) is_filled: bool,
-    pub(super) points: Vec<(f64, f64)>,
+    pub(super) colour: usize,
+}
+
+/// One line of a plot.
+pub(super) struct PlotLine<'a> {
+    key: Key<'a>,
+    is_filled: bool,
+    points: Vec<(f64, f64)>,
 }
 
 /// A plot of lines over one axis.
-pub(super) struct Chart<'a> {
-    pub(super) title: &'a str,
+#[derive(Template)]
+#[template(path = "line_chart.html")]
+pub(super) struct LineChart<'a> {
+    pub(super) title: String,
     pub(super) x_unit: &'a str,
     pub(super) y_unit: &'a str,
     /// The y axis reaches at least this value.
@@ -37,15 +50,128 @@ pub(super) struct Chart<'a> {
     /// Higher values are clipped.
     pub(super) y_most: f64,
     /// The value and the label of a horizontal line.
-    pub(super) bound: Option<(f64, String)>,
+    pub(super) bound: Option<(f64, &'a str)>,
     pub(super) lines: Vec<PlotLine<'a>>,
 }
 
-/// A group of bars.
-pub(super) struct Bars {
+/// Groups of bars, one below the other, each bar with its value.
+#[derive(Template)]
+#[template(path = "bar_chart.html")]
+pub(super) struct BarChart<'a> {
+    pub(super) title: &'a str,
+    pub(super) keys: Vec<Key<'a>>,
+    pub(super) groups: Vec<BarGroup>,
+    pub(super) format_value: fn(Option<f64>) -> String,
+}
+
+pub(super) struct BarGroup {
     pub(super) name: String,
-    /// `None` is an infinite value.
+    /// One for each key. `None` is an infinite value.
     pub(super) values: Vec<Option<f64>>,
+}
+
+impl HtmlSafe for LineChart<'_> {}
+impl HtmlSafe for BarChart<'_> {}
+
+impl<'a> PlotLine<'a> {
+    pub(super) fn new(key: Key<'a>, points: Vec<(f64, f64)>) -> Self {
+        Self { key, is_filled: false, points }
+    }
+
+    pub(super) fn filled(self) -> Self {
+        Self { is_filled: true, ..self }
+    }
+}
+
+impl<'a> LineChart<'a> {
+    /// A plot that has no bound and clips nothing.
+    pub(super) fn new(
+        title: &str,
+        x_unit: &'a str,
+        y_unit: &'a str,
+        y_least: f64,
+        lines: Vec<PlotLine<'a>>,
+    ) -> Self {
+        let title = title.to_owned();
+        Self { title, x_unit, y_unit, y_least, y_most: f64::INFINITY, bound: None, lines }
+    }
+
+    fn scale(&self) -> Scale {
+        let points = self.lines.iter().flat_map(|line| &line.points);
+        let least = points.clone().map(|(x, _)| *x).fold(f64::INFINITY, f64::min);
+        let from = if least.is_finite() { least } else { 0.0 };
+        let to = points.clone().map(|(x, _)| *x).fold(from, f64::max);
+        // An axis that would begin near the origin begins there.
+        let x_from = if from < to / 2.0 { from.min(0.0) } else { from };
+        let x_to = if to > x_from { to } else { x_from + 1.0 };
+        let bound = self.bound.as_ref().map_or(0.0, |(value, _)| *value);
+        let most = points.map(|(_, y)| *y).fold(self.y_least.max(bound), f64::max);
+        let most = most.min(self.y_most).max(1e-6);
+        let y_step = tick(most);
+        Scale { x_from, x_to, y_step, y_to: (most / y_step).ceil() * y_step }
+    }
+
+    fn bound_tick(&self, scale: &Scale) -> Option<Tick> {
+        self.bound.map(|(value, label)| Tick { at: scale.y(value), label: label.to_owned() })
+    }
+}
+
+impl BarChart<'_> {
+    /// The top of the group with this index.
+    fn top(&self, nth: usize) -> f64 {
+        GAP + nth as f64 * (self.keys.len() as f64 * BAR + GAP)
+    }
+
+    fn height(&self) -> f64 {
+        self.top(self.groups.len())
+    }
+
+    fn layout(&self) -> Vec<PlacedGroup<'_>> {
+        let values = self.groups.iter().flat_map(|group| group.values.iter().flatten());
+        let most = values.copied().fold(1e-9, f64::max);
+        let full = WIDTH - NAMES - VALUES;
+        let groups = self.groups.iter().enumerate().map(|(nth, group)| {
+            let top = self.top(nth);
+            let bars = self.keys.iter().zip(&group.values).enumerate();
+            let bars = bars.map(|(row, (key, value))| PlacedBar {
+                colour: key.colour,
+                top: top + row as f64 * BAR,
+                width: value.map_or(full, |value| value / most * full),
+                is_infinite: value.is_none(),
+                label: (self.format_value)(*value),
+            });
+            let middle = top + self.keys.len() as f64 * BAR / 2.0;
+            PlacedGroup { name: &group.name, middle, bars: bars.collect() }
+        });
+        groups.collect()
+    }
+}
+
+struct PlacedGroup<'a> {
+    name: &'a str,
+    middle: f64,
+    bars: Vec<PlacedBar>,
+}
+
+struct PlacedBar {
+    colour: usize,
+    top: f64,
+    width: f64,
+    is_infinite: bool,
+    label: String,
+}
+
+/// A line in coordinates. `path` and `area` are SVG path data.
+struct PlacedLine {
+    path: String,
+    area: Option<String>,
+    dots: Vec<(f64, f64)>,
+}
+
+/// A label and its coordinate on an axis.
+struct Tick {
+    at: f64,
+    label: String,
 }
 
 /// The ranges of both axes. Maps values to coordinates.
@@ -59,28 +185,39 @@ struct Scale {
 
 impl Scale {
     fn x(&self, value: f64) -> f64 {
-        LEFT + (value - self.x_from) / (self.x_to - self.x_from) * (WIDTH - LEFT - RIGHT)
+        LEFT + (value - self.x_from) / (self.x_to - self.x_from) * (RIGHT - LEFT)
     }
 
     fn y(&self, value: f64) -> f64 {
-        HEIGHT - BOTTOM - value.min(self.y_to) / self.y_to * (HEIGHT - TOP - BOTTOM)
+        BOTTOM - value.min(self.y_to) / self.y_to * (BOTTOM - TOP)
+    }
+
+    fn x_ticks(&self) -> Vec<Tick> {
+        let step = tick(self.x_to - self.x_from);
+        let values = steps((self.x_from / step).ceil() * step, step, self.x_to + step * 1e-6);
+        values.map(|value| Tick { at: self.x(value), label: number(value) }).collect()
+    }
+
+    fn y_ticks(&self) -> Vec<Tick> {
+        let values = steps(0.0, self.y_step, self.y_to + self.y_step / 2.0);
+        values.map(|value| Tick { at: self.y(value), label: number(value) }).collect()
+    }
+
+    fn place(&self, line: &PlotLine<'_>) -> PlacedLine {
+        let points: Vec<_> = line.points.iter().map(|&(x, y)| (self.x(x), self.y(y))).collect();
+        let corners: Vec<_> = points.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
+        let (Some((left, _)), Some((right, _))) = (points.first(), points.last()) else {
+            return PlacedLine { path: String::new(), area: None, dots: Vec::new() };
+        };
+        let path = format!("M{}", corners.join("L"));
+        let area = format!("{path}L{right:.1} {BOTTOM:.1}L{left:.1} {BOTTOM:.1}Z");
+        let dots = if points.len() <= DOTS_MAX { points } else { Vec::new() };
+        PlacedLine { path, area: line.is_filled.then_some(area), dots }
     }
 }
 
-/// Escapes text for HTML.
-pub(super) fn escape(text: &str) -> String {
-    let mut safe = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '&' => safe.push_str("&amp;"),
-            '<' => safe.push_str("&lt;"),
-            '>' => safe.push_str("&gt;"),
-            '"' => safe.push_str("&quot;"),
-            c if c.is_control() => safe.push(' '),
-            c => safe.push(c),
-        }
-    }
-    safe
+fn steps(from: f64, step: f64, to: f64) -> impl Iterator<Item = f64> {
+    successors(Some(from), move |value| Some(value + step)).take_while(move |value| *value <= to)
 }
 
 /// A distance between labels: 1, 2 or 5 times a power of ten.
@@ -121,186 +258,6 @@ fn grouped(digits: &str) -> String {
     format!("{sign}{text}")
 }
 
-fn figure(title: &str, legend: &[(u32, &str)], svg: &str) -> String {
-    let mut keys = String::new();
-    for (colour, name) in legend {
-        let _ =
-            write!(keys, "<span class=\"key\"><i class=\"k{colour}\"></i>{}</span>", escape(name));
-    }
-    format!(
-        "<figure><figcaption><b>{}</b><span class=\"keys\">{keys}</span></figcaption>{svg}</figure>\n",
-        escape(title)
-    )
-}
-
-impl Chart<'_> {
-    /// The plot with its title and its legend.
-    pub(super) fn draw(&self) -> String {
-        let scale = self.scale();
-        let mut svg = self.open();
-        self.axes(&mut svg, &scale);
-        for line in &self.lines {
-            draw_line(&mut svg, line, &scale);
-        }
-        if let Some((value, name)) = &self.bound {
-            let left = LEFT;
-            let right = WIDTH - RIGHT;
-            let at = scale.y(*value);
-            let _ = write!(
-                svg,
-                "<line class=\"bound\" x1=\"{left}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>\
-                 <text class=\"note\" x=\"{right}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
-                at - 5.0,
-                escape(name)
-            );
-        }
-        svg.push_str("</svg>");
-        let legend: Vec<(u32, &str)> =
-            self.lines.iter().map(|line| (line.colour, line.name)).collect();
-        figure(self.title, &legend, &svg)
-    }
-
-    fn scale(&self) -> Scale {
-        let points = self.lines.iter().flat_map(|line| &line.points);
-        let least = points.clone().map(|(x, _)| *x).fold(f64::INFINITY, f64::min);
-        let from = if least.is_finite() { least } else { 0.0 };
-        let to = points.clone().map(|(x, _)| *x).fold(from, f64::max);
-        // An axis that would begin near the origin begins there.
-        let x_from = if from < to / 2.0 { from.min(0.0) } else { from };
-        let x_to = if to > x_from { to } else { x_from + 1.0 };
-        let bound = self.bound.as_ref().map_or(0.0, |(value, _)| *value);
-        let most = points.map(|(_, y)| *y).fold(self.y_least.max(bound), f64::max);
-        let most = most.min(self.y_most).max(1e-6);
-        let y_step = tick(most);
-        Scale { x_from, x_to, y_step, y_to: (most / y_step).ceil() * y_step }
-    }
-
-    fn open(&self) -> String {
-        let title = escape(self.title);
-        format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{title}\">")
-    }
-
-    fn axes(&self, svg: &mut String, scale: &Scale) {
-        let right = WIDTH - RIGHT;
-        let floor = HEIGHT - BOTTOM;
-        let mut value = 0.0;
-        while value <= scale.y_to + scale.y_step / 2.0 {
-            let at = scale.y(value);
-            let _ = write!(
-                svg,
-                "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>\
-                 <text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
-                LEFT - 7.0,
-                at + 4.0,
-                number(value)
-            );
-            value += scale.y_step;
-        }
-        let step = tick(scale.x_to - scale.x_from);
-        let mut value = (scale.x_from / step).ceil() * step;
-        while value <= scale.x_to + step * 1e-6 {
-            let _ = write!(
-                svg,
-                "<text x=\"{:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
-                scale.x(value),
-                floor + 16.0,
-                number(value)
-            );
-            value += step;
-        }
-        let middle = LEFT + (right - LEFT) / 2.0;
-        let half = TOP + (floor - TOP) / 2.0;
-        let _ = write!(
-            svg,
-            "<line class=\"axis\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{floor}\" y2=\"{floor}\"/>\
-             <text class=\"unit\" x=\"{middle}\" y=\"{}\" text-anchor=\"middle\">{}</text>\
-             <text class=\"unit\" transform=\"translate(13 {half}) rotate(-90)\" \
-             text-anchor=\"middle\">{}</text>",
-            HEIGHT - 7.0,
-            escape(self.x_unit),
-            escape(self.y_unit)
-        );
-    }
-}
-
-fn draw_line(svg: &mut String, line: &PlotLine<'_>, scale: &Scale) {
-    let mut path = String::new();
-    for (nth, &(x, y)) in line.points.iter().enumerate() {
-        let letter = if nth == 0 { 'M' } else { 'L' };
-        let _ = write!(path, "{letter}{:.1} {:.1}", scale.x(x), scale.y(y));
-    }
-    if line.is_filled
-        && let (Some(first), Some(last)) = (line.points.first(), line.points.last())
-    {
-        let floor = scale.y(0.0);
-        let _ = write!(
-            svg,
-            "<path class=\"area c{}\" d=\"{path}L{:.1} {floor:.1}L{:.1} {floor:.1}Z\"/>",
-            line.colour,
-            scale.x(last.0),
-            scale.x(first.0)
-        );
-    }
-    let _ = write!(svg, "<path class=\"line c{}\" d=\"{path}\"/>", line.colour);
-    if line.points.len() <= 40 {
-        for &(x, y) in &line.points {
-            let _ = write!(
-                svg,
-                "<circle class=\"dot c{}\" cx=\"{:.1}\" cy=\"{:.1}\" r=\"3\"/>",
-                line.colour,
-                scale.x(x),
-                scale.y(y)
-            );
-        }
-    }
-}
-
-/// Groups of bars, one below the other, each bar with its value.
-pub(super) fn bars(
-    title: &str,
-    legend: &[(u32, &str)],
-    groups: &[Bars],
-    format_value: fn(Option<f64>) -> String,
-) -> String {
-    let all = groups.iter().flat_map(|group| group.values.iter().flatten());
-    let most = all.copied().fold(1e-9, f64::max);
-    let per_group = legend.len() as f64 * BAR + GAP;
-    let height = groups.len() as f64 * per_group + GAP;
-    let mut svg = format!(
-        "<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{}\">",
-        escape(title)
-    );
-    let mut top = GAP;
-    for group in groups {
-        let _ = write!(
-            svg,
-            "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
-            NAMES - 8.0,
-            top + (per_group - GAP) / 2.0 + 4.0,
-            escape(&group.name)
-        );
-        for ((colour, _), value) in legend.iter().zip(&group.values) {
-            let full = WIDTH - NAMES - VALUES;
-            let width = value.map_or(full, |value| value / most * full);
-            let class = if value.is_some() { "bar" } else { "bar open" };
-            let _ = write!(
-                svg,
-                "<rect class=\"{class} c{colour}\" x=\"{NAMES}\" y=\"{:.1}\" width=\"{width:.1}\" \
-                 height=\"{}\"/><text x=\"{:.1}\" y=\"{:.1}\">{}</text>",
-                top + 1.0,
-                BAR - 3.0,
-                NAMES + width + 6.0,
-                top + BAR - 3.5,
-                escape(&format_value(*value))
-            );
-            top += BAR;
-        }
-        top += GAP;
-    }
-    svg.push_str("</svg>");
-    figure(title, legend, &svg)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -324,17 +281,10 @@ mod tests {
     #[test]
     fn a_plot_has_finite_coordinates_and_escapes_text() {
         for points in [vec![], vec![(3.0, 0.0)], vec![(0.0, 1.0), (5.0, 9.0)]] {
-            let chart = Chart {
-                title: "a & b",
-                x_unit: "days",
-                y_unit: "GPUs",
-                y_least: 0.0,
-                y_most: f64::INFINITY,
-                bound: Some((2.0, "at most".to_owned())),
-                lines: vec![PlotLine { name: "<b>", colour: 1, is_filled: true, points }],
-            };
-            let drawn = chart.draw();
-            assert!(drawn.contains("a &amp; b") && drawn.contains("&lt;b&gt;"));
+            let line = PlotLine::new(Key { name: "<b>", colour: 1 }, points).filled();
+            let chart = LineChart::new("a & b", "days", "GPUs", 0.0, vec![line]);
+            let drawn = LineChart { bound: Some((2.0, "at most")), ..chart }.to_string();
+            assert!(drawn.contains("a &#38; b") && drawn.contains("&#60;b&#62;"));
             assert!(!drawn.contains("NaN") && !drawn.contains("inf"), "{drawn}");
         }
     }
