@@ -1,13 +1,13 @@
-//! The report of a run as one self-contained HTML page.
+//! The report of a run as one self-contained HTML page. The markup is in `templates/`.
 
 mod timeline;
 
-use std::fmt::Write as _;
-
+use askama::Template;
 use chaos_scenario::history::{History, RunTime};
 use chaos_scenario::judge::{Breach, Checked, Judgement, Recovery, Verdict, counterexample};
 
-const STYLE: &str = include_str!("style.css");
+use timeline::Timeline;
+
 /// The number of breaches of one promise that are shown in full.
 const SHOWN_MAX: usize = 3;
 
@@ -20,8 +20,79 @@ pub(crate) struct PageFacts<'a> {
     pub(crate) command: &'a str,
 }
 
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+/// The whole page.
+pub(crate) fn render(facts: &PageFacts<'_>, history: &History, judged: &Judgement) -> String {
+    let (verdict, meaning) = word(judged.verdict);
+    let broken = judged.checks.iter().filter(|check| !check.broken.is_empty());
+    Page {
+        facts,
+        judged,
+        verdict,
+        meaning,
+        timeline: Timeline::new(history),
+        broken: broken.map(|check| broken_promise(history, check)).collect(),
+        recoveries: judged.recoveries.iter().map(recovery_row).collect(),
+    }
+    .to_string()
+}
+
+#[derive(Template)]
+#[template(path = "report.html")]
+struct Page<'a> {
+    facts: &'a PageFacts<'a>,
+    judged: &'a Judgement,
+    verdict: &'static str,
+    meaning: &'static str,
+    timeline: Timeline,
+    broken: Vec<BrokenPromise<'a>>,
+    recoveries: Vec<RecoveryRow<'a>>,
+}
+
+struct BrokenPromise<'a> {
+    what: &'static str,
+    shown: Vec<Story<'a>>,
+    /// The number of breaches that are not shown.
+    more: usize,
+}
+
+/// The shortest history that shows a breach.
+struct Story<'a> {
+    breach: &'a str,
+    events: Vec<StoryEvent>,
+}
+
+struct StoryEvent {
+    at: String,
+    is_fault: bool,
+    what: String,
+}
+
+struct RecoveryRow<'a> {
+    fault: &'a str,
+    submission: String,
+    restart: String,
+}
+
+fn broken_promise<'a>(history: &History, check: &'a Checked) -> BrokenPromise<'a> {
+    let shown = check.broken.iter().take(SHOWN_MAX).map(|breach| story(history, breach));
+    let more = check.broken.len().saturating_sub(SHOWN_MAX);
+    BrokenPromise { what: check.what, shown: shown.collect(), more }
+}
+
+fn story<'a>(history: &History, breach: &'a Breach) -> Story<'a> {
+    let event = |(at, what): (RunTime, String)| StoryEvent {
+        at: seconds(at),
+        is_fault: what.starts_with("fault"),
+        what,
+    };
+    let events = counterexample(history, breach).into_iter().map(event);
+    Story { breach: &breach.what, events: events.collect() }
+}
+
+fn recovery_row(it: &Recovery) -> RecoveryRow<'_> {
+    let [submission, restart] =
+        [it.submission, it.restart].map(|wait| wait.map_or_else(|| "–".into(), seconds));
+    RecoveryRow { fault: &it.fault, submission, restart }
 }
 
 fn seconds(at: RunTime) -> String {
@@ -36,95 +107,9 @@ const fn word(verdict: Verdict) -> (&'static str, &'static str) {
     }
 }
 
-/// The whole page.
-pub(crate) fn render(facts: &PageFacts<'_>, history: &History, judged: &Judgement) -> String {
-    let (verdict, meaning) = word(judged.verdict);
-    let mut page = String::new();
-    // Writing to a string cannot fail.
-    let _ = write!(
-        page,
-        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width\">\n<title>{name}: {verdict}</title>\n\
-         <style>\n{STYLE}</style>\n<header><h1>{name} <span class=\"badge {verdict}\">{verdict}</span></h1>\n\
-         <p>{about}</p>\n<p>{meaning}{known} Repeat it: <code>{command}</code></p></header>\n",
-        name = escape(facts.name),
-        about = escape(facts.about),
-        known =
-            facts.known.map(|why| format!(" This is known: {}.", escape(why))).unwrap_or_default(),
-        command = escape(facts.command),
-    );
-    page.push_str("<section><h2>What happened</h2>\n");
-    page.push_str(&timeline::draw(history));
-    page.push_str("</section>\n<section><h2>What held</h2>\n");
-    checks(&mut page, &judged.checks);
-    for why in &judged.missed {
-        let _ = writeln!(page, "<p class=\"missed\">Hit nothing: {}</p>", escape(why));
-    }
-    page.push_str("</section>\n");
-    breaches(&mut page, history, &judged.checks);
-    recoveries(&mut page, &judged.recoveries);
-    page
-}
-
-fn checks(page: &mut String, checks: &[Checked]) {
-    page.push_str("<table><tr><th><th>Promise<th><th>Seen\n");
-    for check in checks {
-        let (class, mark) =
-            if check.broken.is_empty() { ("held", "✓") } else { ("broken", "✗") };
-        let _ = writeln!(
-            page,
-            "<tr><td class=\"mark {class}\">{mark}<td>{}<td>{}<td>{}",
-            check.promise,
-            escape(check.what),
-            escape(&check.seen)
-        );
-    }
-    page.push_str("</table>\n");
-}
-
-fn breaches(page: &mut String, history: &History, checks: &[Checked]) {
-    for check in checks.iter().filter(|check| !check.broken.is_empty()) {
-        let count = check.broken.len();
-        let _ = writeln!(page, "<section><h2>Broken: {}</h2>", escape(check.what));
-        for breach in check.broken.iter().take(SHOWN_MAX) {
-            write_counterexample(page, history, breach);
-        }
-        if let Some(more) = count.checked_sub(SHOWN_MAX).filter(|more| *more > 0) {
-            let _ = writeln!(page, "<p>And {more} more like these.</p>");
-        }
-        page.push_str("</section>\n");
-    }
-}
-
-/// Writes the shortest history that shows a breach.
-fn write_counterexample(page: &mut String, history: &History, breach: &Breach) {
-    let _ = writeln!(page, "<h3>{}</h3>\n<ol class=\"story\">", escape(&breach.what));
-    for (at, what) in counterexample(history, breach) {
-        let class = if what.starts_with("fault") { " class=\"fault\"" } else { "" };
-        let _ = writeln!(page, "<li{class}><time>{}</time> {}", seconds(at), escape(&what));
-    }
-    page.push_str("</ol>\n");
-}
-
-fn recoveries(page: &mut String, recoveries: &[Recovery]) {
-    if recoveries.is_empty() {
-        return;
-    }
-    page.push_str(
-        "<section><h2>How quickly all went on</h2>\n<table><tr><th>Fault<th>Longest wait of a submission\
-         <th>Longest time between two attempts of a job\n",
-    );
-    for it in recoveries {
-        let [submission, restart] =
-            [it.submission, it.restart].map(|wait| wait.map_or_else(|| "–".into(), seconds));
-        let _ = writeln!(page, "<tr><td>{}<td>{submission}<td>{restart}", escape(&it.fault));
-    }
-    page.push_str("</table></section>\n");
-}
-
 #[cfg(test)]
 mod tests {
-    use chaos_scenario::history::Injected;
+    use chaos_scenario::history::{AttemptTrace, Injected};
     use chaos_scenario::judge::judge;
 
     use super::*;
@@ -136,10 +121,39 @@ mod tests {
         let facts =
             PageFacts { name: "x", about: "a & b", known: None, command: "chaos run x --seed 1" };
         let page = render(&facts, &history, &judge(&history));
-        assert!(page.contains("a &amp; b") && page.contains("cut a &lt;-&gt; b"));
+        assert!(page.contains("a &#38; b") && page.contains("cut a &#60;-&#62; b"));
         assert!(page.contains("chaos run x --seed 1"));
         for outside in ["http:", "https:", "src=", "@import"] {
             assert!(!page.contains(outside), "{outside}");
         }
+    }
+
+    #[test]
+    fn a_name_is_escaped_wherever_it_appears() {
+        let name = "<q>&\"'";
+        let fault = Injected { fault: name.into(), until: 9_000, ..Injected::default() };
+        let attempt = AttemptTrace {
+            job: name.into(),
+            site: name.into(),
+            node: name.into(),
+            stretches: vec![(0, 9_000)],
+            ..AttemptTrace::default()
+        };
+        let history =
+            History { faults: vec![fault], attempts: vec![attempt], ..History::default() };
+        let breach = Breach { what: name.into(), job: name.into(), at: 5_000 };
+        let broken = vec![breach; SHOWN_MAX + 2];
+        let judged = Judgement {
+            verdict: Verdict::Broken,
+            checks: vec![Checked { promise: name, what: name, seen: name.into(), broken }],
+            missed: vec![name.into()],
+            longest_submission: 0,
+            recoveries: vec![Recovery { fault: name.into(), submission: None, restart: None }],
+        };
+        let facts = PageFacts { name, about: name, known: Some(name), command: name };
+        let page = render(&facts, &history, &judged);
+        assert!(page.contains("<h3>&#60;q&#62;&#38;&#34;&#39;</h3>"), "{page}");
+        assert!(page.contains("And 2 more like these."), "{page}");
+        assert!(!page.contains("q>"), "{page}");
     }
 }

@@ -1,11 +1,12 @@
 //! Faults, leaders, and the attempts on each node over time, as a drawing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 
+use askama::Template;
+use askama::filters::HtmlSafe;
 use chaos_scenario::history::{AttemptTrace, History, RunTime};
 
-use super::{escape, seconds};
+use super::seconds;
 
 /// Sizes in SVG units.
 const WIDTH: u64 = 1_120;
@@ -20,6 +21,40 @@ const NAME_END: usize = 4;
 /// A narrower bar has no label.
 const NAMED_WIDTH: u64 = 34;
 
+#[derive(Default, Template)]
+#[template(path = "timeline.html")]
+pub(super) struct Timeline {
+    end: RunTime,
+    /// The lower edge of the last lane.
+    bottom: u64,
+    /// The periods of faults, which are shaded behind everything else.
+    shades: Vec<Extent>,
+    rows: Vec<Row>,
+}
+
+impl HtmlSafe for Timeline {}
+
+struct Extent {
+    x: u64,
+    width: u64,
+}
+
+/// The faults, the leaders of a site, or the attempts on a node: one or more lanes.
+struct Row {
+    class: &'static str,
+    y: u64,
+    label: String,
+    bars: Vec<PlacedBar>,
+}
+
+struct PlacedBar {
+    class: &'static str,
+    extent: Extent,
+    y: u64,
+    name: Option<String>,
+    hint: String,
+}
+
 /// A period on the time axis, and what it shows.
 struct Bar<T> {
     from: RunTime,
@@ -27,43 +62,119 @@ struct Bar<T> {
     item: T,
 }
 
-struct Chart {
-    text: String,
-    y: u64,
-    end: RunTime,
-}
+impl Timeline {
+    pub(super) fn new(history: &History) -> Self {
+        let ends = history.attempts.iter().map(AttemptTrace::last);
+        let faults = history.faults.iter().map(|it| it.until);
+        let reads = history.reads.iter().map(|it| it.answered_at);
+        let end = ends.chain(faults).chain(reads).max().unwrap_or_default() + 500;
+        let mut timeline = Self { end, ..Self::default() };
+        if !history.faults.is_empty() {
+            timeline.add_faults(history);
+        }
+        let mut sites: BTreeMap<&str, BTreeSet<(&str, &str)>> =
+            history.reads.iter().map(|it| (it.site.as_str(), BTreeSet::new())).collect();
+        for it in &history.attempts {
+            sites.entry(&it.site).or_default().insert((&it.node, &it.machine));
+        }
+        for (site, nodes) in sites {
+            timeline.add_leaders(history, site);
+            for (node, machine) in nodes {
+                timeline.add_node(history, site, node, machine);
+            }
+        }
+        timeline
+    }
 
-impl Chart {
+    fn add_faults(&mut self, history: &History) {
+        self.shades = history.faults.iter().map(|it| self.extent(it.from, it.until, 1)).collect();
+        let bars = history.faults.iter().map(|it| Bar { from: it.from, until: it.until, item: it });
+        let mut row = self.row("site", "faults");
+        for lane in lanes(bars.collect()) {
+            for Bar { from, until, item: it } in lane {
+                let hint = format!("{}, {}: {}", it.fault, period(from, until), it.hit.join(", "));
+                row.bars.push(self.place("fault", from, until, &it.fault, hint));
+            }
+            self.bottom += LANE;
+        }
+        self.rows.push(row);
+    }
+
+    fn add_leaders(&mut self, history: &History, site: &str) {
+        self.bottom += LANE / 2;
+        let mut row = self.row("site", &format!("{site}: leader"));
+        for Bar { from, until, item: leader } in leaders(history, site) {
+            let hint = format!("{leader} led from {}", period(from, until));
+            row.bars.push(self.place("leader", from, until, leader, hint));
+        }
+        self.bottom += LANE;
+        self.rows.push(row);
+    }
+
+    fn add_node(&mut self, history: &History, site: &str, node: &str, machine: &str) {
+        let here = history
+            .attempts
+            .iter()
+            .filter(|it| it.site == site && it.node == node && it.machine == machine);
+        let bars = here.map(|it| Bar { from: it.first(), until: it.last(), item: it });
+        let mut row = self.row("soft", node);
+        for lane in lanes(bars.collect()) {
+            row.bars.extend(lane.iter().flat_map(|bar| self.place_attempt(bar.item)));
+            self.bottom += LANE;
+        }
+        self.rows.push(row);
+    }
+
+    fn row(&self, class: &'static str, label: &str) -> Row {
+        Row { class, y: self.bottom + BAR, label: label.to_owned(), bars: Vec::new() }
+    }
+
+    fn place_attempt(&self, it: &AttemptTrace) -> Vec<PlacedBar> {
+        let class = if it.has_ended { "ended" } else { "cut" };
+        let how = if it.has_ended { "ended with 0" } else { "was stopped" };
+        let short = it.job.get(it.job.len().saturating_sub(NAME_END)..).unwrap_or(&it.job);
+        let name = if it.epoch > 1 { format!("{short} · {}", it.epoch) } else { short.to_owned() };
+        let bars = it.stretches.iter().map(|&(from, until)| {
+            let hint = format!("{} (epoch {}), {}, {how}", it.job, it.epoch, period(from, until));
+            self.place(class, from, until, &name, hint)
+        });
+        bars.collect()
+    }
+
+    /// A bar in the lane that begins at `bottom`.
+    fn place(
+        &self,
+        class: &'static str,
+        from: RunTime,
+        until: RunTime,
+        name: &str,
+        hint: String,
+    ) -> PlacedBar {
+        let extent = self.extent(from, until, 2);
+        let name = (extent.width >= NAMED_WIDTH).then(|| name.to_owned());
+        PlacedBar { class, extent, y: self.bottom + (LANE - BAR) / 2, name, hint }
+    }
+
     fn x(&self, at: RunTime) -> u64 {
         LEFT + at.min(self.end) * (WIDTH - LEFT) / self.end.max(1)
     }
 
-    fn label(&mut self, class: &str, text: &str) {
-        let y = self.y + BAR;
-        let _ = writeln!(
-            self.text,
-            "<text class=\"{class}\" x=\"0\" y=\"{y}\">{}</text>",
-            escape(text)
-        );
+    fn extent(&self, from: RunTime, until: RunTime, width_min: u64) -> Extent {
+        let x = self.x(from);
+        Extent { x, width: self.x(until).saturating_sub(x).max(width_min) }
     }
 
-    fn bar(&mut self, class: &str, from: RunTime, until: RunTime, name: &str, hint: &str) {
-        let x = self.x(from);
-        let y = self.y + (LANE - BAR) / 2;
-        let width = self.x(until).saturating_sub(x).max(2);
-        let _ = write!(
-            self.text,
-            "<g><title>{}</title><rect class=\"{class}\" x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{BAR}\" rx=\"3\"/>",
-            escape(hint)
-        );
-        if width >= NAMED_WIDTH {
-            let x = x + 4;
-            let y = y + BAR - 3;
-            let _ =
-                write!(self.text, "<text class=\"on\" x=\"{x}\" y=\"{y}\">{}</text>", escape(name));
-        }
-        self.text.push_str("</g>\n");
+    /// The second and the x of each mark of the axis.
+    fn ticks(&self) -> Vec<(u64, u64)> {
+        let whole = self.end / 1_000;
+        let step = STEPS.into_iter().find(|step| whole / step <= TICKS).unwrap_or(whole.max(1));
+        let marks = (0..=whole).step_by(usize::try_from(step).unwrap_or(1));
+        marks.map(|second| (second, self.x(second * 1_000))).collect()
     }
+}
+
+fn period(from: RunTime, until: RunTime) -> String {
+    format!("{} to {}", seconds(from), seconds(until))
 }
 
 /// Puts bars that overlap into lanes of their own.
@@ -92,117 +203,6 @@ fn leaders<'a>(history: &'a History, site: &str) -> Vec<Bar<&'a str>> {
         }
     }
     spans
-}
-
-pub(super) fn draw(history: &History) -> String {
-    let ends = history.attempts.iter().map(AttemptTrace::last);
-    let faults = history.faults.iter().map(|it| it.until);
-    let reads = history.reads.iter().map(|it| it.answered_at);
-    let end = ends.chain(faults).chain(reads).max().unwrap_or_default() + 500;
-    let mut chart = Chart { text: String::new(), y: 0, end };
-    let fault_bars =
-        history.faults.iter().map(|it| Bar { from: it.from, until: it.until, item: it });
-    for (nth, lane) in lanes(fault_bars.collect()).into_iter().enumerate() {
-        if nth == 0 {
-            chart.label("site", "faults");
-        }
-        for Bar { from, until, item: it } in lane {
-            let hint = format!(
-                "{}, {} to {}: {}",
-                it.fault,
-                seconds(from),
-                seconds(until),
-                it.hit.join(", ")
-            );
-            chart.bar("fault", from, until, &it.fault, &hint);
-        }
-        chart.y += LANE;
-    }
-    let mut sites: BTreeMap<&str, BTreeSet<(&str, &str)>> =
-        history.reads.iter().map(|it| (it.site.as_str(), BTreeSet::new())).collect();
-    for it in &history.attempts {
-        sites.entry(&it.site).or_default().insert((&it.node, &it.machine));
-    }
-    for (site, nodes) in sites {
-        chart.y += LANE / 2;
-        chart.label("site", &format!("{site}: leader"));
-        for Bar { from, until, item: leader } in leaders(history, site) {
-            let hint = format!("{leader} led from {} to {}", seconds(from), seconds(until));
-            chart.bar("leader", from, until, leader, &hint);
-        }
-        chart.y += LANE;
-        for (node, machine) in nodes {
-            draw_node(&mut chart, history, site, node, machine);
-        }
-    }
-    finish(&chart, history)
-}
-
-fn draw_node(chart: &mut Chart, history: &History, site: &str, node: &str, machine: &str) {
-    let here = history
-        .attempts
-        .iter()
-        .filter(|it| it.site == site && it.node == node && it.machine == machine);
-    let bars: Vec<_> =
-        here.map(|it| Bar { from: it.first(), until: it.last(), item: it }).collect();
-    for (nth, lane) in lanes(bars).into_iter().enumerate() {
-        if nth == 0 {
-            chart.label("soft", node);
-        }
-        for Bar { item: it, .. } in lane {
-            let class = if it.has_ended { "ended" } else { "cut" };
-            let short = it.job.get(it.job.len().saturating_sub(NAME_END)..).unwrap_or(&it.job);
-            let name =
-                if it.epoch > 1 { format!("{short} · {}", it.epoch) } else { short.to_owned() };
-            let how = if it.has_ended { "ended with 0" } else { "was stopped" };
-            for &(from, until) in &it.stretches {
-                let hint = format!(
-                    "{} (epoch {}), {} to {}, {how}",
-                    it.job,
-                    it.epoch,
-                    seconds(from),
-                    seconds(until)
-                );
-                chart.bar(class, from, until, &name, &hint);
-            }
-        }
-        chart.y += LANE;
-    }
-}
-
-/// Adds the axis, and shades the periods of faults behind everything else.
-fn finish(chart: &Chart, history: &History) -> String {
-    let height = chart.y + LANE + 6;
-    let mut drawing =
-        format!("<div class=\"chart\"><svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\">\n");
-    for it in &history.faults {
-        let x = chart.x(it.from);
-        let until = chart.x(it.until);
-        let width = until.saturating_sub(x).max(1);
-        let height = chart.y;
-        let _ = writeln!(
-            drawing,
-            "<rect class=\"during\" x=\"{x}\" y=\"0\" width=\"{width}\" height=\"{height}\"/>"
-        );
-    }
-    let whole = chart.end / 1_000;
-    let step = STEPS.into_iter().find(|step| whole / step <= TICKS).unwrap_or(whole.max(1));
-    for second in (0..=whole).step_by(usize::try_from(step).unwrap_or(1)) {
-        let x = chart.x(second * 1_000);
-        let y = chart.y;
-        let _ = writeln!(
-            drawing,
-            "<line class=\"grid\" x1=\"{x}\" y1=\"0\" x2=\"{x}\" y2=\"{y}\"/><text class=\"soft\" x=\"{x}\" y=\"{}\">{second} s</text>",
-            y + LANE
-        );
-    }
-    drawing.push_str(&chart.text);
-    drawing.push_str(
-        "</svg></div>\n<p class=\"key\"><span style=\"background:var(--ended)\"></span>attempt that ended with 0\
-         <span style=\"background:var(--cut)\"></span>attempt that was stopped\
-         <span style=\"background:var(--fault)\"></span>fault. Names are the ends of job ids, with the epoch from the second on.</p>\n",
-    );
-    drawing
 }
 
 #[cfg(test)]
