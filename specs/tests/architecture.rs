@@ -116,8 +116,9 @@ const CRATES: &[Rule] = &[
     Rule { path: "gpu-agent/emulator", may_use: &[], kind: Kind::Shell },
     Rule { path: "gpu-agent/xtask", may_use: &[], kind: Kind::Shell },
     Rule {
+        // The harness in tests.
         path: "gpu-agent/machine",
-        may_use: &["specs", "fabric/quic", "fabric/daemon"],
+        may_use: &["specs", "federation/harness", "fabric/quic", "fabric/daemon"],
         kind: Kind::Shell,
     },
     Rule {

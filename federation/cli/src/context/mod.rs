@@ -350,7 +350,11 @@ mod tests {
     #[test]
     fn the_default_path_is_below_the_config_home() {
         let at = |explicit: Option<&str>, config_home: Option<&str>, home: Option<&str>| {
-            path(explicit.map(Path::new), config_home.map(Into::into), home.map(Into::into))
+            federation_terminal::config::path(
+                explicit.map(Path::new),
+                config_home.map(Into::into),
+                home.map(Into::into),
+            )
         };
         assert_eq!(at(Some("x"), Some("/c"), Some("/h")).unwrap(), Path::new("x"));
         assert_eq!(at(None, Some("/c"), None).unwrap(), Path::new("/c/spillway/config.toml"));

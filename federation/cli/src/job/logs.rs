@@ -9,7 +9,7 @@ use federation_client::jobs::show::select;
 use federation_client::jobs::wait::find;
 use federation_terminal::app::App;
 use federation_terminal::error::Outcome;
-use federation_terminal::output::{self, Console};
+use federation_terminal::output::Console;
 use specs::id::{Epoch, JobId};
 use specs::unit::Instant;
 use specs::wire::agent::LogStream;
