@@ -97,6 +97,10 @@ impl ClusterVersion {
     pub const BILLING: Self = Self(33);
     /// Addresses of jobs, their keys, and notebooks: `specs/decisions/0113-endpoints.md`.
     pub const ENDPOINTS: Self = Self(34);
+    /// The unreleased version. All changes until the next release share it.
+    pub const V35: Self = Self(35);
+    /// The version after that. Only a build that rehearses an upgrade supports it.
+    pub const REHEARSAL: Self = Self(Self::V35.0 + 1);
 
     #[must_use]
     pub fn next(self) -> Self {

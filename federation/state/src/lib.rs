@@ -24,5 +24,6 @@ extern crate alloc;
 
 pub mod apply;
 pub mod command;
+mod command_table;
 pub mod rules;
 pub mod state;

@@ -14,6 +14,7 @@ pub(crate) mod merge;
 pub mod revocations;
 pub(crate) mod sso;
 pub(crate) mod sso_settings;
+pub(crate) mod subject;
 pub mod users;
 
 use alloc::format;
@@ -26,12 +27,14 @@ use specs::wire::method::Method;
 use specs::wire::permission::Permission;
 
 use crate::command::{AdmitJobs, Audited, Command};
+use crate::command_table::subjects;
 use crate::rules::access::{Principal, authenticate};
 use crate::rules::files::notebooks::check_notebook_access;
 use crate::rules::job_calls::principal_of_attempt;
 use crate::rules::pushed_sets::check_owner;
 use crate::rules::reservation::check_extension;
 use crate::state::State;
+use subject::{Subject, Subjects};
 
 /// Checks that the sender of a request may still call its method. A removal or a change of role may
 /// have entered the log after the leader's own check. Returns none for a process of the site.
@@ -76,7 +79,8 @@ fn check_scope(
     command: &Command,
     at: Timestamp,
 ) -> Result<(), Fault> {
-    job_calls::check(state, principal, command, changed_jobs(command))?;
+    let jobs = changed_jobs(state, command);
+    job_calls::check(state, principal, command, jobs)?;
     api_tokens::check_scope(state, principal, command)?;
     endpoint_keys::check_scope(state, principal, command)?;
     if let Command::AdmitJobs(admit) = command {
@@ -92,7 +96,8 @@ fn check_scope(
     if let Some(name) = changed_data_set(command) {
         return check_owner(state, principal, name).map(drop);
     }
-    if let Some(key) = changed_credential(command)
+    if let Subjects::One(Subject::RegistryLogin(key) | Subject::Secret(key)) =
+        subjects(state, command)
         && !principal.sees_account(&key.account)
     {
         let message = format!("there is no account {}", key.account);
@@ -112,10 +117,9 @@ fn check_scope(
         let message = format!("there is no account {}", it.import.account);
         return Err(Fault::new(FaultCode::NotFound, message));
     }
-    check_jobs(state, principal, changed_jobs(command))?;
+    check_jobs(state, principal, jobs)?;
     if matches!(command, Command::DeleteJobFiles(_) | Command::DeleteNotebook(_)) {
-        let mut jobs = changed_jobs(command).iter();
-        return jobs.try_for_each(|job| check_notebook_access(state, principal, *job));
+        return jobs.iter().try_for_each(|job| check_notebook_access(state, principal, *job));
     }
     if let Command::SetTimeLimit(it) = command
         && !principal.role.includes(UserRole::Operator)
@@ -140,47 +144,9 @@ fn changed_data_set(command: &Command) -> Option<&specs::id::DataName> {
     }
 }
 
-fn changed_credential(command: &Command) -> Option<&crate::state::CredentialKey> {
-    if let Command::SetRegistryLogin(it) = command {
-        Some(&it.key)
-    } else if let Command::SetSecret(it) = command {
-        Some(&it.key)
-    } else if let Command::RemoveSecret(it) = command {
-        Some(&it.key)
-    } else {
-        None
-    }
-}
-
 /// The existing jobs that a user's command changes.
-fn changed_jobs(command: &Command) -> &[JobId] {
-    if let Command::CancelJobs(it) = command {
-        &it.jobs
-    } else if let Command::SetTimeLimit(it) = command {
-        &it.jobs
-    } else if let Command::HoldJobs(it) = command {
-        &it.jobs
-    } else if let Command::SignalJob(it) = command {
-        core::slice::from_ref(&it.job)
-    } else if let Command::DeleteNotebook(it) = command {
-        core::slice::from_ref(&it.job)
-    } else if let Command::DeleteRecovered(it) = command {
-        core::slice::from_ref(&it.job)
-    } else if let Command::DeleteJobFiles(it) = command {
-        &it.jobs
-    } else if let Command::ChangeExports(it) = command {
-        &it.jobs
-    } else if let Command::RequestSnapshots(it) = command {
-        &it.jobs
-    } else if let Command::RestartJob(it) = command {
-        core::slice::from_ref(&it.job)
-    } else if let Command::RequeueJob(it) = command {
-        core::slice::from_ref(&it.job)
-    } else if let Command::CancelJob(it) = command {
-        core::slice::from_ref(&it.job)
-    } else {
-        &[]
-    }
+fn changed_jobs<'a>(state: &State, command: &'a Command) -> &'a [JobId] {
+    if let Subjects::Jobs(jobs) = subjects(state, command) { jobs } else { &[] }
 }
 
 fn check_admission(state: &State, principal: &Principal, admit: &AdmitJobs) -> Result<(), Fault> {

@@ -23,7 +23,7 @@ use crate::state::{State, StopReason};
 
 const TOO_EARLY: Reply = Reply::NoOp("the site's version has no network checks");
 
-pub(super) fn set_checks(state: &mut State, command: &SetNetworkChecks) -> Reply {
+pub(crate) fn set_checks(state: &mut State, command: &SetNetworkChecks) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
@@ -31,7 +31,7 @@ pub(super) fn set_checks(state: &mut State, command: &SetNetworkChecks) -> Reply
     Reply::Done
 }
 
-pub(super) fn record_check(
+pub(crate) fn record_check(
     state: &mut State,
     fx: &mut Effects,
     command: &RecordNetworkCheck,
@@ -47,7 +47,7 @@ pub(super) fn record_check(
     Reply::Done
 }
 
-pub(super) fn record_port(state: &mut State, fx: &mut Effects, command: &RecordPortFault) -> Reply {
+pub(crate) fn record_port(state: &mut State, fx: &mut Effects, command: &RecordPortFault) -> Reply {
     if state.version < SINCE {
         return TOO_EARLY;
     }
@@ -61,7 +61,7 @@ pub(super) fn handle_resume(state: &mut State, fx: &mut Effects, node: &NodeId) 
     change_fault(state, fx, node, |fault| fault.check = None);
 }
 
-pub(super) fn stop_gang(state: &mut State, fx: &mut Effects, command: &StopUnstartedGang) -> Reply {
+pub(crate) fn stop_gang(state: &mut State, fx: &mut Effects, command: &StopUnstartedGang) -> Reply {
     let lease = state.leases.get(&command.lease).filter(|lease| is_unstarted(lease));
     if lease.and_then(|lease| withdrawn_member(state, lease)).is_none() {
         return Reply::NoOp("the gang has started, or has no withdrawn node");

@@ -6,11 +6,8 @@ use specs::version::ClusterVersion;
 use crate::command::Reply;
 use crate::state::State;
 
-/// The site version that introduces this feature.
-pub(crate) const SINCE: ClusterVersion = ClusterVersion(35);
-
 pub(crate) fn note(state: &mut State) -> Reply {
-    if state.version < SINCE {
+    if state.version < ClusterVersion::REHEARSAL {
         return Reply::NoOp("the site's version has no notes");
     }
     state.agreed.notes += 1;
@@ -28,9 +25,9 @@ mod tests {
     fn a_command_of_a_later_version_does_nothing_before_it() {
         let mut state = State::default();
         let note = Command::Note(Note { text: "x".into() });
-        assert_eq!(note.since(), SINCE);
+        assert_eq!(note.since(), ClusterVersion::REHEARSAL);
         assert!(matches!(apply(&mut state, &note).0, Reply::NoOp(_)));
-        for version in (2..=SINCE.0).map(ClusterVersion) {
+        for version in (2..=ClusterVersion::REHEARSAL.0).map(ClusterVersion) {
             apply(&mut state, &Command::SetVersion(SetVersion { version }));
         }
         assert_eq!(apply(&mut state, &note).0, Reply::Done);

@@ -133,7 +133,7 @@ pub(super) fn handle_end(state: &mut State, command: &RecordParts, report: &Atte
     }
 }
 
-pub(super) fn clear(state: &mut State, command: &ClearNodeFailures) -> Reply {
+pub(crate) fn clear(state: &mut State, command: &ClearNodeFailures) -> Reply {
     let node = state.agreed.nodes.get_mut(&command.node);
     let Some(node) = node.filter(|node| !node.history.incidents.is_empty()) else {
         return Reply::NoOp("there is no such node, or it has no failures");

@@ -11,7 +11,7 @@ use crate::rules::repair::{
 };
 use crate::state::{Job, JobPhase, Lease, Repair, State};
 
-pub(super) fn set_policy(state: &mut State, command: &SetRepairPolicy) -> Reply {
+pub(crate) fn set_policy(state: &mut State, command: &SetRepairPolicy) -> Reply {
     if state.version < SINCE {
         return Reply::NoOp("the site's version has no repairs");
     }

@@ -7,7 +7,7 @@ use crate::command::{Reply, ReshapeJobs};
 use crate::rules::shapes;
 use crate::state::State;
 
-pub(super) fn apply(state: &mut State, fx: &mut Effects, command: &ReshapeJobs) -> Reply {
+pub(crate) fn apply(state: &mut State, fx: &mut Effects, command: &ReshapeJobs) -> Reply {
     // The elements of an array continue to share one spec.
     let mut old = PackedSpec::as_before();
     let mut new = None;

@@ -21,7 +21,7 @@ use crate::rules::quota;
 use crate::rules::restart::{check_requeue, check_restart};
 use crate::state::{Job, JobPhase, Node, State, StopReason};
 
-pub(super) fn restart(state: &mut State, fx: &mut Effects, command: &RestartJob) -> Reply {
+pub(crate) fn restart(state: &mut State, fx: &mut Effects, command: &RestartJob) -> Reply {
     let RestartJob { job: id, epoch } = *command;
     if state.version < ClusterVersion::REPAIRS {
         return Reply::NoOp("the site's version restarts no job");
@@ -43,7 +43,7 @@ pub(super) fn restart(state: &mut State, fx: &mut Effects, command: &RestartJob)
     Reply::Done
 }
 
-pub(super) fn requeue(state: &mut State, fx: &mut Effects, command: &RequeueJob) -> Reply {
+pub(crate) fn requeue(state: &mut State, fx: &mut Effects, command: &RequeueJob) -> Reply {
     let RequeueJob { job: id, epoch } = *command;
     if state.version < ClusterVersion::SLURM_COMMANDS {
         return Reply::NoOp("the site's version requeues no job");
@@ -65,7 +65,7 @@ pub(super) fn requeue(state: &mut State, fx: &mut Effects, command: &RequeueJob)
     Reply::Done
 }
 
-pub(super) fn grow(state: &mut State, fx: &mut Effects, command: &GrowJob) -> Reply {
+pub(crate) fn grow(state: &mut State, fx: &mut Effects, command: &GrowJob) -> Reply {
     let nodes = u32::try_from(command.nodes.len()).unwrap_or(u32::MAX);
     if let Err(why) = recheck_growth(state, command, nodes) {
         return Reply::NoOp(why);

@@ -31,7 +31,7 @@ pub(super) fn handle_retry(state: &mut State, id: JobId) {
     }
 }
 
-pub(super) fn hold(state: &mut State, fx: &mut Effects, command: &HoldJobs) -> Reply {
+pub(crate) fn hold(state: &mut State, fx: &mut Effects, command: &HoldJobs) -> Reply {
     if state.version < ClusterVersion::SLURM_COMMANDS {
         return Reply::NoOp("the site's version holds no job");
     }
@@ -51,7 +51,7 @@ pub fn poll(state: &State, at: Timestamp) -> Option<Command> {
     state.scripts.due(at).next().map(|_| Command::ReachStartTime(ReachStartTime { at }))
 }
 
-pub(super) fn reach(state: &mut State, fx: &mut Effects, command: &ReachStartTime) -> Reply {
+pub(crate) fn reach(state: &mut State, fx: &mut Effects, command: &ReachStartTime) -> Reply {
     let due: Vec<JobId> = state.scripts.due(command.at).take(QUEUED_MAX).collect();
     if due.is_empty() {
         return Reply::NoOp("no job waits for that time");

@@ -17,7 +17,7 @@ use super::effect::{Effect, Effects};
 use crate::command::{ApplyPeerOrders, GuestSignals, Reply, SignalJob};
 use crate::state::{GuestKey, Job, JobPhase, Lease, State};
 
-pub(super) fn send(state: &mut State, fx: &mut Effects, command: &SignalJob) -> Reply {
+pub(crate) fn send(state: &mut State, fx: &mut Effects, command: &SignalJob) -> Reply {
     let SignalJob { job: id, epoch, signal, listed } = *command;
     if state.version < ClusterVersion::SLURM_COMMANDS {
         return Reply::NoOp("the site's version sends no signals");

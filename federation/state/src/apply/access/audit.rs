@@ -100,7 +100,8 @@ fn apply_one(
             super::group_rights::record_sponsor(state, issuer, command);
         }
         if let Some(caller) = principal.and_then(|principal| principal.attempt.as_ref()) {
-            super::job_calls::record_own_cancel(state, caller, super::changed_jobs(command));
+            let jobs = super::changed_jobs(state, command);
+            super::job_calls::record_own_cancel(state, caller, jobs);
         }
     }
     reply

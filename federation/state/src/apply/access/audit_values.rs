@@ -1,4 +1,4 @@
-//! The objects that a command changes, and their attributes before and after it.
+//! The attributes of the objects that a command changes, before and after it.
 //!
 //! The output is hashed into the state. A change of a name or a format here needs a new site
 //! version.
@@ -18,48 +18,15 @@ use specs::usage::PriceScope;
 use specs::version::ClusterVersion;
 use specs::wire::client::{AuditObject, AuditValue, BucketEndpoint, BucketKeyNames, CreditRequest};
 
+use super::subject::Subject;
 use crate::apply::effect::SecretUseEvent;
-use crate::command::{AdmitJobs, Command, RemoveUser, Reply};
-use crate::rules::api_tokens::with_descendants;
-use crate::rules::data_sets::data_sets_of;
+use crate::command::{AdmitJobs, Command, Reply};
+use crate::command_table::subjects;
 use crate::state::access::KeyHolder;
 use crate::state::{CredentialKey, State};
 
-/// Most jobs that an entry lists for one command.
-const JOBS_MAX: usize = 10_000;
 /// The length of `job/job_…`.
 const JOB_NAME_BYTES: usize = 40;
-
-/// An object of the state.
-enum Subject<'a> {
-    /// Jobs that the command admits.
-    Admission(&'a AdmitJobs),
-    Job(JobId),
-    /// Jobs beyond [`JOBS_MAX`].
-    FurtherJobs(usize),
-    Node(&'a NodeId),
-    Gpu(&'a NodeId, GpuIndex),
-    Token(TokenId),
-    Peer(&'a SiteId),
-    Controller(ControllerId),
-    Account(&'a AccountId),
-    Price(&'a PriceScope),
-    Credit(&'a CreditRequest),
-    Reservation(&'a ReservationName),
-    DataSet(DataName),
-    User(UserId),
-    Key(KeyId),
-    EndpointKey(KeyId),
-    Store(&'a specs::id::StoreId),
-    Endpoint(&'a specs::id::EndpointName),
-    RegistryLogin(&'a CredentialKey),
-    Secret(&'a CredentialKey),
-    /// A peer that the command does not name itself.
-    Home(SiteId),
-    Authority,
-    Sso,
-    Site,
-}
 
 /// The attributes of an object, by name. Empty if it does not exist.
 #[derive(Default)]
@@ -70,7 +37,7 @@ pub(super) struct Capture<'a>(Vec<(Subject<'a>, AuditAttributes)>);
 
 impl<'a> Capture<'a> {
     pub(super) fn before(state: &State, command: &'a Command) -> Self {
-        let subjects = subjects(state, command).into_iter();
+        let subjects = subjects(state, command).into_vec().into_iter();
         Self(subjects.map(|subject| with_attributes(state, subject)).collect())
     }
 
@@ -140,179 +107,6 @@ fn difference(before: &AuditAttributes, after: &AuditAttributes) -> Vec<AuditVal
         after: after.0.get(name).cloned(),
     });
     values.filter(|value| value.before != value.after).collect()
-}
-
-#[expect(clippy::wildcard_enum_match_arm, reason = "only leaders propose the other commands")]
-#[expect(clippy::too_many_lines, reason = "a table with a line for each command")]
-fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
-    let one = match command {
-        Command::AdmitJobs(it) => Subject::Admission(it),
-        Command::AdmitDependentJobs(it) => Subject::Admission(&it.admit),
-        Command::CancelJob(_)
-        | Command::CancelJobs(_)
-        | Command::RestartJob(_)
-        | Command::RequeueJob(_)
-        | Command::SetTimeLimit(_)
-        | Command::DeleteJobFiles(_)
-        | Command::ChangeExports(_)
-        | Command::HoldJobs(_)
-        | Command::SignalJob(_)
-        | Command::DeleteRecovered(_)
-        | Command::DeleteNotebook(_)
-        | Command::RequestSnapshots(_) => {
-            return jobs(super::changed_jobs(command));
-        }
-        Command::DrainNode(it) => Subject::Node(&it.node),
-        Command::RemoveNode(it) => Subject::Node(&it.node),
-        Command::ClearNodeFailures(it) => Subject::Node(&it.node),
-        Command::FenceNode(it) => Subject::Node(&it.node),
-        Command::AcceptNode(it) => Subject::Node(&it.node),
-        Command::EnrolTemporaryNode(it) => Subject::Node(&it.node),
-        Command::EnrolNode(it) => Subject::Node(&it.node),
-        Command::RevokeNode(it) => Subject::Node(&it.node),
-        Command::RetireNodeKeys(it) => Subject::Node(&it.node),
-        Command::RenameNode(it) => return [&it.node, &it.name].map(Subject::Node).into(),
-        Command::RequestReboots(it) => return it.request.nodes.iter().map(Subject::Node).collect(),
-        Command::CordonGpu(it) => Subject::Gpu(&it.node, it.index),
-        Command::RequestBurnIns(it) => {
-            return it.gpus.iter().map(|index| Subject::Gpu(&it.node, *index)).collect();
-        }
-        Command::IssueToken(it) => Subject::Token(it.token),
-        Command::IssueNodesToken(it) => Subject::Token(it.token),
-        Command::RemoveToken(it) => Subject::Token(it.token),
-        Command::AcceptPeer(it) => Subject::Peer(&it.peer.site),
-        Command::AddPeer(it) => Subject::Peer(&it.peer.site),
-        Command::RecordPeerKeys(it) => Subject::Peer(&it.peer),
-        Command::SetLink(it) => Subject::Peer(&it.peer),
-        Command::SetPeering(it) => Subject::Peer(&it.peer),
-        Command::RecallGuests(it) => {
-            let homes = it.stopped.iter().filter_map(|id| state.leases.get(id));
-            let homes: BTreeSet<&SiteId> = homes.map(|lease| &lease.home).collect();
-            return homes.into_iter().map(|home| Subject::Home(home.clone())).collect();
-        }
-        Command::AddController(it) => {
-            let known = state.controllers.values().find(|known| known.request == it.request);
-            let next = ControllerId(state.last_controller.0 + 1);
-            Subject::Controller(known.map_or(next, |known| known.id))
-        }
-        Command::RemoveController(it) => Subject::Controller(it.id),
-        Command::MoveController(it) => Subject::Controller(it.id),
-        Command::RevokeController(it) => Subject::Controller(it.id),
-        Command::PrepareAuthority(_) | Command::RotateAuthority(_) => Subject::Authority,
-        Command::SetQuota(it) => Subject::Account(&it.account),
-        Command::RemoveQuota(it) => Subject::Account(&it.account),
-        Command::SetBudget(it) => Subject::Account(&it.account),
-        Command::SetPrices(it) => {
-            return it.prices.iter().map(|it| Subject::Price(&it.scope)).collect();
-        }
-        Command::EnterCredit(it) => Subject::Credit(&it.request),
-        Command::SetCpuQuota(it) => Subject::Account(&it.account),
-        Command::SetPriorities(it) => Subject::Account(&it.account),
-        Command::RemoveAccount(it) => return account_and_contents(state, &it.account),
-        Command::CreateReservation(it) => Subject::Reservation(&it.name),
-        Command::DeleteReservation(it) => Subject::Reservation(&it.name),
-        Command::SetDataSet(it) => Subject::DataSet(it.name.clone()),
-        Command::BeginDataPush(it) => Subject::DataSet(it.push.name.clone()),
-        Command::CommitDataPush(it) => Subject::DataSet(it.push.name.clone()),
-        Command::ChangeData(it) => Subject::DataSet(it.name.clone()),
-        Command::DeleteData(it) => Subject::DataSet(it.name.clone()),
-        Command::RemoveDataSet(it) => Subject::DataSet(it.name.clone()),
-        Command::AddUser(it) => {
-            return [Subject::User(it.user.clone()), Subject::Key(it.token.key)].into();
-        }
-        Command::UpdateUser(it) => Subject::User(it.change.user.clone()),
-        Command::RemoveUser(it) => return user_and_jobs(state, it),
-        Command::AddUserToken(it) => Subject::Key(it.token.key),
-        Command::AddEndpointKey(it) => Subject::EndpointKey(it.key),
-        Command::RemoveEndpointKey(it) => Subject::EndpointKey(it.key),
-        Command::CreateApiToken(it) => Subject::Key(it.key),
-        Command::RevokeUserKey(it) => {
-            return with_descendants(state, &it.user, it.key)
-                .into_iter()
-                .map(Subject::Key)
-                .collect();
-        }
-        Command::RedeemLogin(it) => Subject::Key(it.key),
-        Command::RecordKey(it) => Subject::Key(it.key),
-        Command::SetSso(_) => Subject::Sso,
-        Command::SignIn(it) => {
-            return [Subject::User(it.user.clone()), Subject::Key(it.token.key)].into();
-        }
-        Command::EndSession(it) => Subject::Key(it.key),
-        Command::LimitToGroups(it) => Subject::User(it.user.clone()),
-        Command::SetRegistryLogin(it) => Subject::RegistryLogin(&it.key),
-        Command::SetSecret(it) => Subject::Secret(&it.key),
-        Command::RemoveSecret(it) => Subject::Secret(&it.key),
-        Command::EnrolStore(it) => Subject::Store(&it.name),
-        Command::AddEndpoint(it) => Subject::Endpoint(&it.endpoint.name),
-        Command::RemoveEndpoint(it) => Subject::Endpoint(&it.name),
-        Command::OpenImport(it) => Subject::Account(&it.import.account),
-        Command::RemoveStore(it) => Subject::Store(&it.name),
-        Command::SetStorageLimit(it) => Subject::Account(&it.account),
-        _ => Subject::Site,
-    };
-    [one].into()
-}
-
-fn account_and_contents<'a>(state: &State, account: &'a AccountId) -> Vec<Subject<'a>> {
-    let mut subjects = Vec::from([Subject::Account(account)]);
-    if state.version >= ClusterVersion::TENANTS {
-        let users = super::users::of_account(state, account);
-        subjects.extend(users.map(|(name, _)| Subject::User(name.clone())));
-        subjects.extend(data_sets_of(state, account).into_iter().map(Subject::DataSet));
-    }
-    if state.sso.mappings.iter().flat_map(|it| &it.accounts).any(|it| it.is_within(account)) {
-        subjects.push(Subject::Sso);
-    }
-    subjects
-}
-
-fn user_and_jobs<'a>(state: &State, command: &'a RemoveUser) -> Vec<Subject<'a>> {
-    let active = super::users::active_jobs(state, &command.user);
-    let mut subjects = jobs(if command.cancel_jobs { &active } else { &[] });
-    subjects.insert(0, Subject::User(command.user.clone()));
-    subjects
-}
-
-fn jobs<'a>(ids: &[JobId]) -> Vec<Subject<'a>> {
-    let further = ids.len().checked_sub(JOBS_MAX).filter(|further| *further > 0);
-    let listed = ids.iter().take(JOBS_MAX).copied().map(Subject::Job);
-    listed.chain(further.map(Subject::FurtherJobs)).collect()
-}
-
-impl fmt::Display for Subject<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Admission(admit) => match admit.spec.account() {
-                Some(account) => write!(f, "account/{account}"),
-                None => write!(f, "account/{}", admit.submitter),
-            },
-            Self::Job(id) => write!(f, "job/{id}"),
-            Self::FurtherJobs(count) => write!(f, "job/+{count}"),
-            Self::Node(id) => write!(f, "node/{id}"),
-            Self::Gpu(node, index) => write!(f, "gpu/{node}/{index}"),
-            Self::Token(id) => write!(f, "token/{id}"),
-            Self::Peer(id) => write!(f, "peer/{id}"),
-            Self::Controller(id) => write!(f, "controller/{id}"),
-            Self::Account(id) => write!(f, "account/{id}"),
-            Self::Price(scope) => {
-                scope.account.as_ref().map_or(Subject::Site, Subject::Account).fmt(f)
-            }
-            Self::Credit(request) => Subject::Account(&request.key.account).fmt(f),
-            Self::Reservation(name) => write!(f, "reservation/{name}"),
-            Self::DataSet(name) => write!(f, "data/{name}"),
-            Self::User(name) => write!(f, "user/{name}"),
-            Self::Store(name) => write!(f, "store/{name}"),
-            Self::Endpoint(name) => write!(f, "endpoint/{name}"),
-            Self::Key(id) | Self::EndpointKey(id) => write!(f, "key/{id}"),
-            Self::RegistryLogin(key) => write!(f, "registry/{}/{}", key.name, key.account),
-            Self::Secret(key) => write!(f, "secret/{}/{}", key.name, key.account),
-            Self::Home(id) => Subject::Peer(id).fmt(f),
-            Self::Authority => f.write_str("signing-key"),
-            Self::Sso => f.write_str("sso"),
-            Self::Site => f.write_str("site"),
-        }
-    }
 }
 
 fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {

@@ -7,6 +7,6 @@
 //!     └───── a user repeats an export┘
 //! ```
 
-pub(super) mod endpoints;
-pub(super) mod tasks;
-pub(super) mod tries;
+pub(crate) mod endpoints;
+pub(crate) mod tasks;
+pub(crate) mod tries;

@@ -1,11 +1,11 @@
 //! Stores, folders and the files of jobs in the log. See decision 0063.
 
-pub(super) mod copies;
+pub(crate) mod copies;
 mod earlier_outputs;
-pub(super) mod folders;
+pub(crate) mod folders;
 pub(super) mod logs;
-pub(super) mod notebooks;
-pub(super) mod parts;
+pub(crate) mod notebooks;
+pub(crate) mod parts;
 mod recovered;
-pub(super) mod stores;
-pub(super) mod waits;
+pub(crate) mod stores;
+pub(crate) mod waits;

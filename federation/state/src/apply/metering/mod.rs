@@ -10,19 +10,19 @@
 //! * The command that appends usage to the journal also removes it from the state.
 //! * An attempt has at most one record for each day that is not disputed.
 
-pub(super) mod allocations;
-pub(super) mod batches;
-pub(super) mod budget_stops;
-pub(super) mod budgets;
-pub(super) mod closes;
-pub(super) mod credits;
-pub(super) mod fetched;
+pub(crate) mod allocations;
+pub(crate) mod batches;
+pub(crate) mod budget_stops;
+pub(crate) mod budgets;
+pub(crate) mod closes;
+pub(crate) mod credits;
+pub(crate) mod fetched;
 mod journal;
 pub(super) mod leases;
-pub(super) mod lifecycle;
+pub(crate) mod lifecycle;
 pub(super) mod loans;
-pub(super) mod prices;
-pub(super) mod reservations;
+pub(crate) mod prices;
+pub(crate) mod reservations;
 pub(super) mod restored;
 pub(super) mod startup;
-pub(super) mod tariffs;
+pub(crate) mod tariffs;
