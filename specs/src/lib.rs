@@ -33,6 +33,7 @@ pub mod node_names;
 pub mod quota;
 pub mod random;
 pub mod released;
+pub mod shell;
 pub mod signals;
 pub mod site;
 pub mod text;

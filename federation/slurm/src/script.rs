@@ -12,7 +12,6 @@ mod launcher;
 mod notations;
 mod problem;
 mod resources;
-mod shell;
 
 use std::collections::BTreeMap;
 
@@ -23,9 +22,10 @@ use specs::jobfile::{JobFileError, Path, RawJobFile};
 use crate::getopt::Given;
 pub use directives::{Directives, has_directives};
 pub use exported_variables::export_all;
-pub use launcher::{Script, is_script, job_name, preserve_environment, quoted};
+pub use launcher::{Script, is_script, job_name, preserve_environment};
 pub use problem::Problem;
 pub use resources::ResourceOverrides;
+pub use specs::shell::quoted;
 
 /// Checks the name and the arguments of a Slurm command.
 pub type CommandCheck = fn(&str, &[String]) -> Result<(), String>;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use specs::job::host_list;
 use specs::job::pod::gang::{POD_INDEX, POD_SUFFIX, PodGang, PodHost};
 use specs::job::pod::{AGENT_FOLDER, expand};
+use specs::shell::single_quoted;
 
 use super::protocol::Assignment;
 
@@ -109,11 +110,11 @@ impl<'a> PodHosts<'a> {
         let name = self.host_name();
         let full = self.full_name(rank);
         let (short, domain) = full.split_once('.').unwrap_or((&full, ""));
-        let program = program.to_string_lossy().replace('\'', r"'\''");
+        let program = single_quoted(&program.to_string_lossy());
         let script = format!(
             "#!/bin/sh\ncase \"$*\" in\n'') echo {name} ;;\n-s | --short) echo {short} ;;\n\
              -f | --fqdn | --long) echo {full} ;;\n-d | --domain) echo {domain} ;;\n\
-             *) exec '{program}' \"$@\" ;;\nesac\n"
+             *) exec {program} \"$@\" ;;\nesac\n"
         );
         let folder = Path::new(AGENT_FOLDER).join("host-name");
         fs::create_dir_all(&folder)?;

@@ -31,12 +31,3 @@ pub(crate) use session::CommandContext;
 pub const PROGRAM: &str = crate::files::REMOTE_SHELL;
 /// The variable of a task that holds the path of the remote shell.
 pub(crate) const PATH_VARIABLE: &str = "SPILLWAY_RSH";
-/// A word as a shell reads it.
-pub fn quoted(word: &str) -> String {
-    String::from_utf8_lossy(&quoted_bytes(word.as_bytes())).into_owned()
-}
-
-pub(crate) fn quoted_bytes(word: &[u8]) -> Vec<u8> {
-    let parts: Vec<&[u8]> = word.split(|byte| *byte == b'\'').collect();
-    [b"'", parts.join(&br"'\''"[..]).as_slice(), b"'"].concat()
-}

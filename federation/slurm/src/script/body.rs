@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use specs::job::JobSpec;
+use specs::shell::{SHELLS, is_name_char};
 
 use super::Submission;
 use super::directives::Directives;
-use super::expansion::{self, ProgramCall, SHELLS, is_image_file};
+use super::expansion::{self, ProgramCall, is_image_file};
 use super::launcher::interpreter;
 use super::notations::{DependencyList, dependency_condition};
 use super::problem::Problem;
-use super::shell::is_name_char;
 use crate::getopt::Given;
 use crate::options::{self, Program, Treatment};
 use crate::pyxis::{self, PyxisOptions};

@@ -5,11 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::shell::{self, Word, WordPart, is_name_char};
+use specs::shell::{self, SHELLS, Word, WordPart, is_name_char};
 
 /// This stands in a word for text that only the running script knows.
 const UNKNOWN: &str = "${…}";
-pub(super) const SHELLS: [&str; 6] = ["ash", "bash", "dash", "ksh", "sh", "zsh"];
 /// Keywords and programs that a command follows.
 const PREFIXES: &[&str] = &[
     "!", "{", "command", "do", "elif", "else", "env", "exec", "if", "nice", "nohup", "then",
@@ -57,10 +56,10 @@ impl Expander {
         let mut fields: Vec<String> = Vec::new();
         for word in words {
             let may_assign = fields.first().is_none_or(|it| DECLARATIONS.contains(&it.as_str()));
-            if may_assign && self.assign(word).is_some() {
+            if may_assign && self.assign(&word.parts).is_some() {
                 continue;
             }
-            fields.extend(self.expand(word));
+            fields.extend(self.expand(&word.parts));
             match fields.as_slice() {
                 [prefix] if PREFIXES.contains(&prefix.as_str()) => fields.clear(),
                 [prefix, _] if prefix == "timeout" => fields.clear(),
@@ -94,7 +93,9 @@ impl Expander {
             return None;
         }
         let added: Vec<String> = match rest {
-            [WordPart::List(elements)] => elements.iter().flat_map(|it| self.expand(it)).collect(),
+            [WordPart::List(elements)] => {
+                elements.iter().flat_map(|it| self.expand(&it.parts)).collect()
+            }
             _ => rest.iter().map(|part| self.elements(part).join(" ")).collect(),
         };
         let value = self.variables.entry(name.to_owned()).or_default();

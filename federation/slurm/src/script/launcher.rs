@@ -10,6 +10,7 @@ use specs::id::{JobName, NAME_LEN_MAX};
 use specs::job::{COMMAND_BYTES_MAX, JobSpec};
 use specs::jobfile::is_shell_identifier;
 use specs::jobfile::{self, Format};
+use specs::shell::quoted;
 
 use super::directives::has_directives;
 use super::problem::Problem;
@@ -137,16 +138,6 @@ pub fn preserve_environment(spec: &mut JobSpec) {
     if needs_bash && Script::from_command(&spec.command).is_some() {
         spec.command[0] = "/bin/bash".to_owned();
     }
-}
-
-/// Quotes a word for a shell, if necessary.
-#[must_use]
-pub fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c));
-    if !word.is_empty() && is_plain {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 /// The words of the `#!` line.

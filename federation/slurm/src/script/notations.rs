@@ -6,9 +6,9 @@ use std::str::FromStr;
 use specs::job::SIGNALS;
 use specs::job::batch_script::parse_indexes;
 use specs::job::script_number::ScriptNumber;
+use specs::shell::quoted;
 use specs::unit::Millis;
 
-use super::launcher::quoted;
 use crate::values::number;
 
 /// The default of `sbatch --signal`.

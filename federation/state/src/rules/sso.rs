@@ -182,5 +182,5 @@ fn shell_word(text: &str) -> String {
     if text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@".contains(c)) {
         return text.into();
     }
-    format!("'{}'", text.replace('\'', "'\\''"))
+    specs::shell::single_quoted(text)
 }

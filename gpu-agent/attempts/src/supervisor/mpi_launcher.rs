@@ -6,12 +6,12 @@ use std::fs;
 use std::path::Path;
 
 use specs::job::pod::mpi::MPI_FOLDER;
+use specs::shell::single_quoted;
 use specs::wire::agent::Cause;
 
 use super::environment::Environment;
 use crate::mpi_job::{MpiJob, PREPARE_WORKERS};
 use crate::refusal::Refusal;
-use crate::remote_shell::quoted;
 
 /// `worker_setup` has its references expanded. It may contain secrets, so it goes into no file.
 pub(super) fn complete(
@@ -24,7 +24,7 @@ pub(super) fn complete(
     let Some(job) = MpiJob::of(assignment) else { return Ok(()) };
     job.set_variables(task);
     if !worker_setup.is_empty() {
-        let words: Vec<String> = worker_setup.iter().map(|word| quoted(word)).collect();
+        let words: Vec<String> = worker_setup.iter().map(|word| single_quoted(word)).collect();
         command.splice(
             ..0,
             ["/bin/sh".into(), format!("{MPI_FOLDER}/{PREPARE_WORKERS}"), words.join(" ")],

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use gpu_agent_attempts::input_cache::options::InputCacheOptions;
-use gpu_agent_attempts::remote_shell::quoted;
 use gpu_agent_attempts::slurm::cluster_tasks;
 use specs::gpu::BurnInTier;
+use specs::shell::single_quoted;
 use specs::unit::Millis;
 use specs::wire::engine::{RequestOrder, node_name_prefix};
 
@@ -121,8 +121,8 @@ impl BatchRequest<'_> {
         }
         words.extend(kill_wait.map(|wait| format!("--kill-wait-millis={}", wait.0)));
         words.extend(gpu_arguments(order, self.options.declared.as_ref()));
-        let command: Vec<String> = words.iter().map(|word| quoted(word)).collect();
-        let token = quoted(order.token.as_deref().unwrap_or_default());
+        let command: Vec<String> = words.iter().map(|word| single_quoted(word)).collect();
+        let token = single_quoted(order.token.as_deref().unwrap_or_default());
         let limit = self.minutes().map_or("UNLIMITED".into(), |minutes| format!("{minutes}:00"));
         let shell = cluster_tasks::start_shell_lines();
         format!(

@@ -1,11 +1,7 @@
-//! Finds the programs that a job's command starts. Parses enough shell syntax to distinguish a
-//! program from an argument, a comment or a here-document. Expands nothing and opens no file.
+//! Finds the programs that a job's command starts. Expands nothing and opens no file.
 
-use std::iter::Peekable;
-use std::mem::take;
-use std::str::Chars;
+use specs::shell::{self, file_name, is_shell, is_short_option};
 
-const SHELLS: &[&str] = &["ash", "bash", "dash", "ksh", "sh", "zsh"];
 /// Keywords and programs that are followed by their options and then by a command.
 const PREFIXES: &[&str] = &[
     "!", "{", "do", "elif", "else", "env", "exec", "if", "nice", "nohup", "numactl", "setsid",
@@ -49,7 +45,7 @@ impl Program {
 
     /// True for a shell script in a file, which may start anything.
     pub(super) fn is_script(&self) -> bool {
-        SHELLS.contains(&self.name.as_str()) || self.name.ends_with(".sh")
+        is_shell(&self.name) || self.name.ends_with(".sh")
     }
 
     pub(super) fn is_python(&self) -> bool {
@@ -67,12 +63,14 @@ fn collect(words: &[String], nesting: u32, programs: &mut Vec<Program>) {
     let words = without_prefixes(words);
     let Some((path, arguments)) = words.split_first() else { return };
     let name = file_name(path);
-    if SHELLS.contains(&name)
+    if is_shell(name)
         && nesting > 0
-        && let Some(script) = arguments.iter().skip_while(|it| !is_command_option(it)).nth(1)
+        && let Some(script) = arguments.iter().skip_while(|it| !is_short_option(it, 'c')).nth(1)
     {
-        for command in ShellLexer::commands(script) {
-            collect(&command, nesting - 1, programs);
+        let commands = shell::commands(&script.replace("\r\n", "\n"));
+        for command in commands.into_iter().filter(|it| !it.is_substituted) {
+            let words: Vec<String> = command.words.into_iter().map(|word| word.text).collect();
+            collect(&words, nesting - 1, programs);
         }
         return;
     }
@@ -84,11 +82,6 @@ fn collect(words: &[String], nesting: u32, programs: &mut Vec<Program>) {
         start: words[..=name_at].to_vec(),
         arguments: words[name_at + 1..].to_vec(),
     });
-}
-
-/// True for `-c`, also among other letters.
-fn is_command_option(word: &str) -> bool {
-    word.starts_with('-') && !word.starts_with("--") && word.contains('c')
 }
 
 fn without_prefixes(mut words: &[String]) -> &[String] {
@@ -106,96 +99,4 @@ fn without_prefixes(mut words: &[String]) -> &[String] {
         }
     }
     words
-}
-
-fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
-}
-
-/// Splits a script into simple commands, and those into words without quotes.
-struct ShellLexer<'a> {
-    input: Peekable<Chars<'a>>,
-    word: String,
-    words: Vec<String>,
-    commands: Vec<Vec<String>>,
-    /// The delimiter of a here-document that begins on the next line.
-    here_document: Option<String>,
-}
-
-impl<'a> ShellLexer<'a> {
-    fn commands(script: &'a str) -> Vec<Vec<String>> {
-        let mut lexer = Self {
-            input: script.chars().peekable(),
-            word: String::new(),
-            words: Vec::new(),
-            commands: Vec::new(),
-            here_document: None,
-        };
-        while let Some(character) = lexer.input.next() {
-            lexer.read(character);
-        }
-        lexer.end_command();
-        lexer.commands
-    }
-
-    fn read(&mut self, character: char) {
-        match character {
-            '\\' => self.word.extend(self.input.next().filter(|next| *next != '\n')),
-            '\'' | '"' | '`' => self.read_quoted(character),
-            '#' if self.word.is_empty() => while self.input.next_if(|it| *it != '\n').is_some() {},
-            '(' if self.word.ends_with(['$', '=']) => self.read_parenthesized(),
-            '&' if self.word.ends_with('>') => self.word.push(character),
-            ';' | '&' | '|' | '(' | ')' => self.end_command(),
-            '\n' => {
-                self.end_command();
-                self.skip_here_document();
-            }
-            ' ' | '\t' | '\r' => self.end_word(),
-            _ => self.word.push(character),
-        }
-    }
-
-    fn read_quoted(&mut self, quote: char) {
-        while let Some(character) = self.input.next().filter(|it| *it != quote) {
-            let is_escape = character == '\\' && quote != '\'';
-            self.word.extend(if is_escape { self.input.next() } else { Some(character) });
-        }
-    }
-
-    /// A substitution or an array is part of its word.
-    fn read_parenthesized(&mut self) {
-        self.word.push('(');
-        let mut depth = 1;
-        while depth > 0
-            && let Some(character) = self.input.next()
-        {
-            depth += i32::from(character == '(') - i32::from(character == ')');
-            self.word.push(character);
-        }
-    }
-
-    fn end_word(&mut self) {
-        if ["", "<<", "<<-"].contains(&self.word.as_str()) {
-            return;
-        }
-        if let Some(delimiter) = self.word.strip_prefix("<<").filter(|it| !it.starts_with('<')) {
-            self.here_document = Some(delimiter.trim_start_matches('-').to_owned());
-        }
-        self.words.push(take(&mut self.word));
-    }
-
-    fn end_command(&mut self) {
-        self.end_word();
-        self.commands.push(take(&mut self.words));
-    }
-
-    fn skip_here_document(&mut self) {
-        let Some(delimiter) = self.here_document.take() else { return };
-        while self.input.peek().is_some() {
-            let line: String = self.input.by_ref().take_while(|it| *it != '\n').collect();
-            if line.trim() == delimiter {
-                return;
-            }
-        }
-    }
 }

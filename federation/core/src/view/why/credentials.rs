@@ -6,6 +6,7 @@ use federation_state::rules::credentials::{self, JobCredential, UnsharedCredenti
 use federation_state::state::{CredentialKey, Job, State};
 use specs::id::SiteId;
 use specs::job::JobSpec;
+use specs::shell::single_quoted;
 
 use super::messages::{Reason, join};
 
@@ -21,12 +22,12 @@ pub(super) fn unshared(state: &State, job: &Job, spec: &JobSpec, peer: &SiteId) 
             let CredentialKey { account, name } = key;
             let peers = join(record.shared_with.iter().chain([peer]), ",");
             // A user name may contain `$`.
-            let username = record.username.replace('\'', r"'\''");
+            let username = single_quoted(&record.username);
             Reason::new(
                 format!("the login of {account} for {name} is not shared with it"),
                 format!(
                     "federation registry login {name} --account {account} --share {peers} \
-                     -u '{username}'"
+                     -u {username}"
                 ),
             )
         }

@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-const SHELLS: &[&str] = &["sh", "bash", "dash", "ash", "zsh"];
+use specs::shell::{self, SimpleCommand, file_name, is_shell, is_short_option};
+
 const KEYWORDS: &[&str] =
     &["if", "then", "elif", "else", "fi", "while", "until", "do", "done", "!", "{", "}"];
 /// Words that only precede the program.
 const PREFIXES: &[&str] = &["exec", "sudo", "nohup", "env", "tini", "dumb-init", "--"];
-const SEPARATORS: &[u8] = b";&|()\n";
 
 #[derive(Debug, Default)]
 pub(super) struct ShellCommand<'a> {
@@ -25,8 +25,8 @@ impl<'a> ShellCommand<'a> {
     fn new(words: impl Iterator<Item = &'a str>, span: Range<usize>) -> Self {
         let words = words.map(|word| word.trim_matches(['"', '\'']));
         let mut words =
-            words.skip_while(|it| it.contains('=') || PREFIXES.contains(&base_name(it)));
-        let program = base_name(words.next().unwrap_or_default());
+            words.skip_while(|it| it.contains('=') || PREFIXES.contains(&file_name(it)));
+        let program = file_name(words.next().unwrap_or_default());
         Self { program, arguments: words.collect(), span, rest: "" }
     }
 
@@ -47,16 +47,16 @@ impl<'a> ShellCommand<'a> {
     }
 
     pub(super) fn has_option(&self, letter: char) -> bool {
-        self.arguments.iter().any(|argument| is_option(argument, letter))
+        self.arguments.iter().any(|argument| is_short_option(argument, letter))
     }
 }
 
 /// The position of the script in `sh -c SCRIPT`.
 pub(super) fn script_position(words: &[String]) -> Option<usize> {
-    if !SHELLS.contains(&ShellCommand::of_words(words).program) {
+    if !is_shell(ShellCommand::of_words(words).program) {
         return None;
     }
-    let option = words.iter().position(|word| is_option(word, 'c'))?;
+    let option = words.iter().position(|word| is_short_option(word, 'c'))?;
     (option..words.len()).find(|nth| !words[*nth].starts_with('-'))
 }
 
@@ -69,92 +69,17 @@ pub(super) fn commands(words: &[String]) -> Vec<ShellCommand<'_>> {
 }
 
 fn parse(script: &str) -> Vec<ShellCommand<'_>> {
-    let mut commands = Vec::new();
-    let mut words: Vec<Range<usize>> = Vec::new();
-    let mut delimiter = None;
-    let mut at = 0;
-    while at < script.len() {
-        let rest = &script[at..];
-        let length = word_length(rest.as_bytes());
-        if rest.starts_with([' ', '\t']) {
-            at += 1;
-        } else if rest.starts_with("\\\n") {
-            at += 2;
-        } else if rest.starts_with('#') {
-            at += rest.find('\n').unwrap_or(rest.len());
-        } else if length > 0 {
-            delimiter = delimiter.or_else(|| here_delimiter(rest, length));
-            if !words.is_empty() || !KEYWORDS.contains(&&rest[..length]) {
-                words.push(at..at + length);
-            }
-            at += length;
-        } else {
-            commands.extend(take_command(script, &mut words));
-            at += 1;
-            if let Some(delimiter) = delimiter.take_if(|_| rest.starts_with('\n')) {
-                at += here_document_length(&script[at..], delimiter);
-            }
-        }
-    }
-    commands.extend(take_command(script, &mut words));
-    commands
+    let outer = shell::commands(script).into_iter().filter(|command| !command.is_substituted);
+    outer.filter_map(|command| without_keywords(script, command)).collect()
 }
 
-fn take_command<'a>(script: &'a str, words: &mut Vec<Range<usize>>) -> Option<ShellCommand<'a>> {
-    let span = words.first()?.start..words.last()?.end;
+fn without_keywords(script: &str, command: SimpleCommand) -> Option<ShellCommand<'_>> {
+    let mut words = command.redirections;
+    words.extend(command.words.into_iter().map(|word| word.span));
+    words.sort_by_key(|word| word.start);
+    let first = words.iter().position(|word| !KEYWORDS.contains(&&script[word.clone()]))?;
+    let span = words[first].start..words.last()?.end;
     let rest = script[span.end..].trim_start();
-    Some(ShellCommand {
-        rest,
-        ..ShellCommand::new(words.drain(..).map(|word| &script[word]), span)
-    })
-}
-
-/// Quotes and substitutions belong to their word.
-fn word_length(text: &[u8]) -> usize {
-    let mut closers = Vec::new();
-    let mut previous = 0;
-    let mut bytes = text.iter().copied().enumerate();
-    while let Some((at, byte)) = bytes.next() {
-        let closer = closers.last().copied();
-        match byte {
-            _ if closer == Some(byte) => closers.truncate(closers.len() - 1),
-            _ if closer == Some(b'\'') => {}
-            b'\\' => _ = bytes.next(),
-            b'(' if previous == b'$' || closer == Some(b')') => closers.push(b')'),
-            b'\'' | b'"' | b'`' if closer != Some(b'"') => closers.push(byte),
-            b'&' if previous == b'>' || text.get(at + 1) == Some(&b'>') => {}
-            _ if closer.is_some() => {}
-            _ if SEPARATORS.contains(&byte) || b" \t".contains(&byte) => return at,
-            _ => {}
-        }
-        previous = byte;
-    }
-    text.len()
-}
-
-/// The delimiter of the here-document that the first word of the text opens.
-fn here_delimiter(text: &str, word_length: usize) -> Option<&str> {
-    let (before, _) = text[..word_length].split_once("<<")?;
-    let rest = text[before.len() + 2..].trim_start_matches(['-', ' ', '\'', '"', '\\']);
-    let name = rest.split(|it: char| !it.is_alphanumeric() && it != '_').next()?;
-    (!name.is_empty() && !before.contains(['"', '\'', '('])).then_some(name)
-}
-
-fn here_document_length(text: &str, delimiter: &str) -> usize {
-    let mut length = 0;
-    for line in text.split_inclusive('\n') {
-        length += line.len();
-        if line.trim() == delimiter {
-            break;
-        }
-    }
-    length
-}
-
-fn is_option(word: &str, letter: char) -> bool {
-    word.starts_with('-') && !word.starts_with("--") && word.contains(letter)
-}
-
-fn base_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
+    let words = words.drain(first..).map(|word| &script[word]);
+    Some(ShellCommand { rest, ..ShellCommand::new(words, span) })
 }

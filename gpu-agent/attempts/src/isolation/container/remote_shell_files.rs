@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use gpu_agent_machine::THIS_PROGRAM;
+use specs::shell::single_quoted;
 
 use crate::files::REMOTE_SHELL;
 use crate::isolation::mount_calls::bind;
@@ -38,9 +39,8 @@ pub(super) fn create(staged: &Path, visible: &Path) -> io::Result<()> {
         bind(&path, &directory.join(name))?;
     }
     show_program(open_program().as_ref(), &directory.join(REMOTE_SHELL))?;
-    let quoted = visible.join(LIBRARIES).to_string_lossy().replace('\'', r"'\''");
-    let command =
-        format!("'{quoted}/{LOADER}' --library-path '{quoted}' '{quoted}/{REMOTE_SHELL}'");
+    let quoted = single_quoted(&visible.join(LIBRARIES).to_string_lossy());
+    let command = format!("{quoted}/{LOADER} --library-path {quoted} {quoted}/{REMOTE_SHELL}");
     let name = format!("\"{NAME_OPTION}${{0##*/}}\"");
     fs::write(&script, format!("#!/bin/sh\nexec {command} {name} \"$@\"\n"))?;
     fs::set_permissions(script, Permissions::from_mode(0o755))

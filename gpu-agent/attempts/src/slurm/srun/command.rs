@@ -11,10 +11,11 @@ use federation_slurm::step::{JobStep, StepJob, StepRequest, StepTask};
 use rustix::fs::Mode;
 use rustix::process::{Resource, getrlimit, umask};
 use specs::codec::Blob;
+use specs::shell::{single_quoted, single_quoted_bytes};
 
 use super::console::report;
+use crate::remote_shell::PATH_VARIABLE;
 use crate::remote_shell::channel::{GangAccess, RemoteCommand, Variable};
-use crate::remote_shell::{PATH_VARIABLE, quoted, quoted_bytes};
 use crate::slurm::step_runtime::StepRuntime;
 
 const DEVICES: &str = "CUDA_VISIBLE_DEVICES";
@@ -98,7 +99,7 @@ impl TaskTemplate {
         let variables = environment.iter().map(|(name, value)| Variable::new(name, value));
         let changed = variables.filter(|it| !access.task_variables.contains(it)).collect();
         let prolog = request.value("task-prolog").map_or_else(String::new, |path| {
-            let program = quoted(&locate(OsStr::new(path), &directory).to_string_lossy());
+            let program = single_quoted(&locate(OsStr::new(path), &directory).to_string_lossy());
             format!("spillway_prolog=$({program} </dev/null) || exit\n{APPLY_PROLOG}")
         });
         Ok(Self { directory, changed, settings, prolog, prefix, selects_gpus })
@@ -116,7 +117,7 @@ impl TaskTemplate {
             line.extend(gpu_commands(gpus).as_bytes());
         }
         line.extend(b"cd ");
-        line.extend(quoted_bytes(self.directory.as_os_str().as_bytes()));
+        line.extend(single_quoted_bytes(self.directory.as_os_str().as_bytes()));
         line.extend(format!(" || exit; export SLURM_TASK_PID=$$; {}exec", self.prolog).as_bytes());
         let program = words.first().map(|word| {
             if runtime.has_container() { word.clone() } else { locate(word, &self.directory) }
@@ -124,7 +125,7 @@ impl TaskTemplate {
         let prefix = self.prefix.iter().chain(&runtime.prefix);
         for word in prefix.chain(&program).chain(words.iter().skip(1)) {
             line.push(b' ');
-            line.extend(quoted_bytes(word.as_bytes()));
+            line.extend(single_quoted_bytes(word.as_bytes()));
         }
         let mut variables = [self.changed.as_slice(), &runtime.variables].concat();
         for (name, value) in step.variables(task) {

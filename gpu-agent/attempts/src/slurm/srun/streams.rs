@@ -16,12 +16,12 @@ use federation_slurm::step::{JobStep, StepJob, StepRequest, StepTask, StreamTarg
 use parking_lot::Mutex;
 use rustix::fs::Mode;
 use rustix::process::umask;
+use specs::shell::single_quoted_bytes;
 
 use super::command::shell_command;
 use super::console::{report, spawn};
 use crate::remote_shell::channel::{CHUNK_BYTES, Channel, Chunk, GangAccess, Packet, PacketSender};
 use crate::remote_shell::client::{self, Target};
-use crate::remote_shell::quoted_bytes;
 
 /// `cat` has to outlive the signals that are meant for the tasks.
 const IGNORE_SIGNALS: &str = "trap '' HUP INT QUIT ABRT USR1 USR2 ALRM TERM XCPU";
@@ -180,7 +180,7 @@ impl StepStreamOpener<'_> {
 
     /// The commands find the path in `$1`.
     fn start(&self, host: &str, commands: &str, path: &Path) -> io::Result<Channel> {
-        let path = quoted_bytes(path.as_os_str().as_bytes());
+        let path = single_quoted_bytes(path.as_os_str().as_bytes());
         let line =
             [IGNORE_SIGNALS.as_bytes(), b"; set -- ", &path, b"; ", commands.as_bytes()].concat();
         let target = Target::find(self.access.clone(), host).map_err(io::Error::other)?;

@@ -15,11 +15,11 @@ use std::time::Duration;
 use nix::sys::signal::SigSet;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
+use specs::shell::single_quoted_bytes;
 
 use super::slurm_task::{READY, is_shell_name};
 use crate::program::memory_file;
 use crate::remote_shell::channel::GangAccess;
-use crate::remote_shell::quoted_bytes;
 use crate::slurm::cluster_tasks::{JOB_VARIABLE, SHELL_NAME, SHELL_VARIABLE};
 
 /// A cluster without a task plug-in prints this for `--cpu-bind=none`, even with `--quiet`.
@@ -95,16 +95,16 @@ fn path_of(fd: &impl AsRawFd) -> String {
 /// The script prints an empty line first.
 fn as_script(command: &Command) -> io::Result<Vec<u8>> {
     let mut script = b"echo\ncd ".to_vec();
-    script.extend(quoted_bytes(std::env::current_dir()?.as_os_str().as_bytes()));
+    script.extend(single_quoted_bytes(std::env::current_dir()?.as_os_str().as_bytes()));
     for (name, value) in command.get_envs() {
         let Some(name) = name.to_str().filter(|name| is_shell_name(name)) else { continue };
         write!(script, "\nexport {name}=")?;
-        script.extend(quoted_bytes(value.unwrap_or_default().as_bytes()));
+        script.extend(single_quoted_bytes(value.unwrap_or_default().as_bytes()));
     }
     script.extend(b"\nexec");
     for word in [command.get_program()].into_iter().chain(command.get_args()) {
         script.push(b' ');
-        script.extend(quoted_bytes(word.as_bytes()));
+        script.extend(single_quoted_bytes(word.as_bytes()));
     }
     script.push(b'\n');
     Ok(script)

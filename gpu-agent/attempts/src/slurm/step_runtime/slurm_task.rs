@@ -13,11 +13,11 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{ioctl_fionread, retry_on_intr};
+use specs::shell::single_quoted_bytes;
 
 use super::relay::{RelayPlan, RelayedVariable, forward_signals};
 use crate::isolation::entry::ProcessSettings;
 use crate::remote_shell::channel::Chunk;
-use crate::remote_shell::quoted_bytes;
 use crate::slurm::cluster_tasks::HELPER_MARK;
 
 /// The line with which [`WAITING_SHELL`] reports its start.
@@ -131,18 +131,18 @@ fn start_script(plan: &RelayPlan, stem: &str, command: &[OsString]) -> io::Resul
         }
         // Without `command`, a read-only variable of the shell would end it.
         write!(script, "command export {text}=")?;
-        script.extend(quoted_bytes(value.as_bytes()));
+        script.extend(single_quoted_bytes(value.as_bytes()));
         script.extend(b" 2>/dev/null\n");
     }
     if !plan.has_container {
         script.extend(b"cd ");
-        script.extend(quoted_bytes(std::env::current_dir()?.as_os_str().as_bytes()));
+        script.extend(single_quoted_bytes(std::env::current_dir()?.as_os_str().as_bytes()));
         script.extend(b" || exit\n");
     }
     script.extend(if functions.is_empty() { "exec" } else { "exec env" }.as_bytes());
     for word in functions.iter().chain(command) {
         script.push(b' ');
-        script.extend(quoted_bytes(word.as_bytes()));
+        script.extend(single_quoted_bytes(word.as_bytes()));
     }
     script.extend(b"\n}\n");
     Ok(script)
