@@ -21,6 +21,7 @@
 extern crate alloc;
 
 pub mod address;
+pub mod backoff;
 pub mod codec;
 pub mod collection_sizes;
 pub mod fault;

@@ -22,7 +22,6 @@
 extern crate alloc;
 
 pub mod access;
-pub mod backoff;
 pub mod delta;
 pub mod frame;
 pub mod identity;
@@ -31,3 +30,5 @@ pub mod search;
 pub mod short_report;
 pub mod token;
 pub mod trust;
+
+pub use specs::backoff;

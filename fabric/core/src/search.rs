@@ -13,14 +13,15 @@
 
 use alloc::vec::Vec;
 
+use specs::backoff::Backoff;
 use specs::unit::{Instant, Millis};
 
 /// The shortest and the longest timeout before the other servers are tried.
 const PATIENCE: (Millis, Millis) = (Millis(250), Millis(1_000));
 /// The timeout as a multiple of the usual response time.
 const PATIENCE_FACTOR: u64 = 4;
-/// The initial and the longest back-off before a server that refused is tried again.
-const PAUSE: (Millis, Millis) = (Millis(50), Millis(400));
+/// The back-off before a server that refused is tried again.
+const BACKOFF: Backoff = Backoff { base: Millis(50), cap: Millis(400) };
 /// The duration of silence that is reported for an unreachable server.
 const LOST: Millis = Millis(60_000);
 
@@ -96,8 +97,7 @@ impl Server {
     const NEW: Self = Self { place: Place::New, refusals: 0, passes_on: true };
 
     fn ready_at(&self, refused_at: Instant) -> Instant {
-        let doubled = 1u64.checked_shl(self.refusals.saturating_sub(1)).unwrap_or(u64::MAX);
-        refused_at.after(Millis(PAUSE.0.0.saturating_mul(doubled)).min(PAUSE.1))
+        refused_at.after(BACKOFF.pause(self.refusals.saturating_sub(1)))
     }
 }
 

@@ -14,6 +14,7 @@ use federation_terminal::app::App;
 use federation_terminal::error::{Failure, Outcome};
 use federation_terminal::options::parse_span;
 use federation_terminal::output::note;
+use specs::backoff::Backoff;
 use specs::fault::FaultCode;
 use specs::id::NodeId;
 use specs::unit::{Instant, Millis};
@@ -31,8 +32,7 @@ const OFF_WITHIN: Millis = Millis(60_000);
 const AGENT_SPAN: Millis = Millis(60_000);
 const POLL_INTERVAL: Millis = Millis(1_000);
 /// Bounds of the backoff between attempts to fence a node.
-const PAUSE_MIN: Millis = Millis(5_000);
-const PAUSE_MAX: Millis = Millis(300_000);
+const BACKOFF: Backoff = Backoff { base: Millis(5_000), cap: Millis(300_000) };
 /// If a smaller share of the nodes is reachable, the cause may be the network and not their power.
 const HEARD_PERCENT_MIN: usize = 50;
 
@@ -156,7 +156,7 @@ fn enough_are_reachable(nodes: &[NodeView]) -> bool {
 }
 
 /// The backoff of a node after a failed attempt to fence it.
-struct Backoff {
+struct NextTry {
     until: Instant,
     pause: Millis,
 }
@@ -164,7 +164,7 @@ struct Backoff {
 async fn watch(client: &mut Client, command: &str, patience: Millis) -> Outcome<()> {
     note("silent nodes with jobs are fenced from now on");
     let mut silent: Vec<(NodeId, Instant)> = Vec::new();
-    let mut failed: BTreeMap<NodeId, Backoff> = BTreeMap::new();
+    let mut failed: BTreeMap<NodeId, NextTry> = BTreeMap::new();
     loop {
         client.env().sleep(POLL_INTERVAL).await;
         let nodes = match pages::nodes(client).await {
@@ -187,18 +187,17 @@ async fn watch(client: &mut Client, command: &str, patience: Millis) -> Outcome<
             }
         }
         let mut due = silent.iter().filter(|(node, since)| {
-            now.since(*since) >= patience
-                && failed.get(node).is_none_or(|backoff| now >= backoff.until)
+            now.since(*since) >= patience && failed.get(node).is_none_or(|next| now >= next.until)
         });
         // Fence one node per poll: the next poll shows whether the others are still silent.
         let Some((node, _)) = due.next().filter(|_| enough_are_reachable(&nodes)) else { continue };
         let node = node.clone();
         if let Err(error) = fence(client, &node, Some(command)).await {
-            let before = failed.get(&node).map_or(PAUSE_MIN, |backoff| backoff.pause);
-            let pause = before.times(2).min(PAUSE_MAX);
+            let before = failed.get(&node).map_or(BACKOFF.base, |next| next.pause);
+            let pause = BACKOFF.after(before);
             let again = display::span(pause);
             note(&format!("{node} is not fenced: {}; again in {again}", error.message()));
-            failed.insert(node, Backoff { until: client.env().clock.now().after(pause), pause });
+            failed.insert(node, NextTry { until: client.env().clock.now().after(pause), pause });
         }
     }
 }

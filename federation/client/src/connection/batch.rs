@@ -10,7 +10,7 @@ use specs::wire::method::Method;
 
 use super::lane::SubmitLane;
 use super::request::Effect;
-use super::{PAUSE, PAUSE_MAX, TRY_SPAN};
+use super::{BACKOFF, TRY_SPAN};
 use crate::{Client, ClientError, ClientResult};
 
 /// Maximum number of submissions in flight.
@@ -29,7 +29,7 @@ impl Client {
             .collect();
         let mut unsure = vec![false; requests.len()];
         let mut limit = self.env.clock.now().after(self.budget);
-        let mut pause = PAUSE;
+        let mut pause = BACKOFF.base;
         loop {
             let pending: Vec<_> = (0..requests.len())
                 .filter(|&nth| needs_retry(&last[nth]))
@@ -47,10 +47,10 @@ impl Client {
             }
             if has_progressed {
                 limit = self.env.clock.now().after(self.budget);
-                pause = PAUSE;
+                pause = BACKOFF.base;
             } else {
                 self.env.sleep(pause).await;
-                pause = pause.times(2).min(PAUSE_MAX);
+                pause = BACKOFF.after(pause);
             }
         }
         if last.iter().any(Result::is_ok) {

@@ -25,6 +25,7 @@ use fabric_quic::trust::TrustStore;
 use fabric_quic::verify::Expect;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use specs::backoff::Backoff;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::id::{CallId, ControllerId, KeyId, Revision, SiteId};
@@ -45,9 +46,8 @@ pub const BUDGET: Millis = Millis(15_000);
 const TRY_SPAN: Millis = Millis(5_000);
 /// The delay between dials of successive controllers, so that one that is down costs little.
 const STAGGER: Millis = Millis(300);
-/// The initial backoff after a round without a response. It doubles up to [`PAUSE_MAX`].
-const PAUSE: Millis = Millis(50);
-const PAUSE_MAX: Millis = Millis(1_000);
+/// The backoff after a round without a response.
+const BACKOFF: Backoff = Backoff { base: Millis(50), cap: Millis(1_000) };
 /// How often a running command checks the expiry of its certificate.
 const RENEWAL_INTERVAL: Millis = Millis(60_000);
 /// How long to wait for the closing packet to be sent.

@@ -10,6 +10,7 @@ use fabric_quic::env::Env;
 use fabric_quic::redeem::login::gateway_call;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use specs::backoff::Backoff;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::CallId;
@@ -18,7 +19,7 @@ use specs::text::error_chain;
 use specs::unit::Millis;
 use specs::wire::method::Method;
 
-use super::{PAUSE, PAUSE_MAX, TRY_SPAN};
+use super::{BACKOFF, TRY_SPAN};
 use crate::GatewayCaller;
 use crate::{Client, ClientResult};
 
@@ -30,7 +31,7 @@ const TRY_SPAN_MAX: Millis = Millis(40_000);
 /// The backoff stays short for this long after the first attempt, because a new leader is elected
 /// within a second or two.
 const ELECTION_SPAN: Millis = Millis(3_000);
-const ELECTION_PAUSE_MAX: Millis = Millis(200);
+const ELECTION_BACKOFF: Backoff = Backoff { cap: Millis(200), ..BACKOFF };
 
 /// Whether a request changes state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,7 +112,7 @@ impl Client {
         let begun = self.env.clock.now();
         let mut limit = begun.after(self.budget);
         let mut is_unsure = false;
-        let mut pause = PAUSE;
+        let mut pause = BACKOFF.base;
         let mut last_returned = None;
         let mut timeouts = RequestTimeouts { span: call.span, hedge_after: HEDGE_AFTER };
         loop {
@@ -152,8 +153,7 @@ impl Client {
             timeouts = timeouts.after_failure(call, now.since(sent_at));
             self.env.sleep(jittered).await;
             let is_electing = now.since(begun) < ELECTION_SPAN;
-            let longest = if is_electing { ELECTION_PAUSE_MAX } else { PAUSE_MAX };
-            pause = pause.times(2).min(longest);
+            pause = if is_electing { ELECTION_BACKOFF } else { BACKOFF }.after(pause);
         }
     }
 

@@ -28,6 +28,7 @@
 
 use alloc::boxed::Box;
 
+use specs::backoff::Backoff;
 use specs::id::{LeaseId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
@@ -46,7 +47,7 @@ pub(crate) const PLACES_MAX: u32 = 4;
 pub(crate) const SPARED_MAX: u32 = 16;
 /// The backoff before the third consecutive attempt; the second follows at once, because it runs
 /// elsewhere. Also the time for which a refusing site is avoided. Both double with each repetition.
-const PAUSE_MIN: Millis = Millis(1_000);
+const BACKOFF: Backoff = Backoff { base: Millis(1_000), cap: PAUSE_MAX };
 /// The shortest backoff after a registry was unreachable.
 const REGISTRY_PAUSE_MIN: Millis = Millis(5_000);
 /// The shortest time from the start of a requeued attempt to the start of the next one.
@@ -342,7 +343,7 @@ impl RetryState {
     fn avoid_site(&mut self, site: &SiteId, at: Timestamp, least: Millis) {
         let known = self.refusers.iter().position(|it| it.site == *site);
         let times = known.map_or(0, |at| self.refusers.remove(at).times);
-        let span = doubled(PAUSE_MIN, times).min(PAUSE_MAX).max(least);
+        let span = BACKOFF.pause(times).max(least);
         let until = Timestamp(at.0.saturating_add(span.0));
         let times = times.saturating_add(1);
         self.refusers.push(RefusingSite { site: site.clone(), times, until });
@@ -352,11 +353,7 @@ impl RetryState {
     }
 }
 
-fn doubled(span: Millis, times: u32) -> Millis {
-    Millis(span.0.saturating_mul(1u64.checked_shl(times).unwrap_or(u64::MAX)))
-}
-
 /// The backoff after an attempt, given the number of consecutive attempts before it.
 fn pause(before: u32) -> Millis {
-    before.checked_sub(1).map_or(Millis::ZERO, |times| doubled(PAUSE_MIN, times).min(PAUSE_MAX))
+    before.checked_sub(1).map_or(Millis::ZERO, |times| BACKOFF.pause(times))
 }

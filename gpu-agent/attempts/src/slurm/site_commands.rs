@@ -9,6 +9,7 @@ use std::time::Duration;
 use fabric_quic::env::Env;
 use federation_slurm::commands::{self, Invocation, Site};
 use signal_hook::consts::SIGTERM;
+use specs::backoff::Backoff;
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 use specs::id::CallId;
@@ -23,8 +24,7 @@ use crate::remote_shell::client::connect_to_supervisor;
 
 /// How long a call is repeated while the agent or the leader is unavailable.
 const RETRY_SPAN: Millis = Millis(120_000);
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff { base: Millis(50), cap: Millis(1_000) };
 
 /// The job's home, as the supervisor reaches it.
 struct HomeSite<'a> {
@@ -62,15 +62,15 @@ impl Site for HomeSite<'_> {
         let id = CallId(u128::from_be_bytes(self.env.random_bytes()));
         let call = JobCall { method, body: Blob(request), id };
         let until = self.env.clock.now().after(RETRY_SPAN);
-        let mut pause = PAUSE_MIN;
+        let mut pause = BACKOFF.base;
         loop {
             match call_once(&call) {
                 Err(fault) if fault.code.is_retryable() && self.env.clock.now() < until => {
-                    thread::sleep(pause);
+                    thread::sleep(Duration::from_millis(pause.0));
                 }
                 result => return result.map_err(|fault| explain(method, fault)),
             }
-            pause = (pause * 2).min(PAUSE_MAX);
+            pause = BACKOFF.after(pause);
         }
     }
 }

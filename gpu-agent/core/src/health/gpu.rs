@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use specs::backoff::Backoff;
 use specs::codec::Message;
 use specs::gpu::{
     BurnInEnd, BurnInPermit, BurnInResult, BurnInTier, GpuState, HealthProof, NamedNumbers,
@@ -24,8 +25,6 @@ use crate::xid::{Class, DriverEvent};
 
 /// The size limit of a list of reasons.
 const REASONS_BYTES_MAX: usize = 200;
-/// Most doublings of the retry delay.
-const DOUBLINGS_MAX: u32 = 16;
 
 #[derive(Debug, Clone)]
 pub(super) struct Gpu {
@@ -419,8 +418,7 @@ impl Gpu {
 
     /// Schedules a retry. The GPU returns to the state that it had before the burn-in.
     fn hinder(&mut self, now: Instant, why: &str, stops_jobs: bool) {
-        let doubled = RETRY_FIRST.0 << self.hindrances.min(DOUBLINGS_MAX);
-        let pause = Millis(doubled.min(RETRY_MAX.0));
+        let pause = Backoff { base: RETRY_FIRST, cap: RETRY_MAX }.pause(self.hindrances);
         self.hindrances += 1;
         self.is_in_question = false;
         self.retry_at = now.after(pause);

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use fabric_quic::env::Env;
 use gpu_agent_core::Runner;
+use specs::backoff::Backoff;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::{Instant, Millis};
@@ -17,8 +18,8 @@ use crate::metrics::Metrics;
 const INTERVAL: Millis = Millis(1_000);
 /// The shortest interval that a site may order, if it suspects nodes very soon.
 const INTERVAL_MIN: Millis = Millis(100);
-/// The longest interval between the reports of a node that its site does not know.
-const UNKNOWN_BACKOFF_MAX: Millis = Millis(60_000);
+/// The interval between the reports of a node that its site does not know.
+const UNKNOWN_BACKOFF: Backoff = Backoff { base: INTERVAL, cap: Millis(60_000) };
 /// The shortest pause between two reports, however often one is requested.
 const PAUSE_MIN: Millis = Millis(5);
 
@@ -195,8 +196,7 @@ impl Reporter {
         }
         // Only the leader returns this fault, and it lasts until an operator acts.
         if fault.code == FaultCode::NotFound {
-            self.unknown_backoff =
-                self.unknown_backoff.times(2).clamp(INTERVAL, UNKNOWN_BACKOFF_MAX);
+            self.unknown_backoff = UNKNOWN_BACKOFF.after(self.unknown_backoff);
             self.due_at = self.sent_at.after(self.unknown_backoff);
             return;
         }

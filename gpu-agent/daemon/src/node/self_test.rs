@@ -21,6 +21,7 @@ use gpu_agent_attempts::output::logs::LogIndex;
 use gpu_agent_attempts::probe::Probe;
 use gpu_agent_core::{ProbeSchedule, ProbeTarget};
 use rustix::io::Errno;
+use specs::backoff::Backoff;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use tokio::sync::{Notify, mpsc};
@@ -32,8 +33,7 @@ const POLL_INTERVAL: Millis = Millis(5_000);
 /// A disk that takes longer for one small file counts as hung.
 const ANSWER_SPAN: Millis = Millis(60_000);
 /// The pause after a failed start, unless a probe passes sooner. It doubles until a start succeeds.
-const PAUSE_MIN: Millis = Millis(10_000);
-const PAUSE_MAX: Millis = Millis(300_000);
+const BACKOFF: Backoff = Backoff { base: Millis(10_000), cap: Millis(300_000) };
 
 /// The state of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,7 +127,7 @@ impl SelfTest {
             probe,
             probed_at: None,
             paused: None,
-            pause: PAUSE_MIN,
+            pause: BACKOFF.base,
             schedule: ProbeSchedule::default(),
             result_sender,
             results,
@@ -224,7 +224,7 @@ impl SelfTest {
             Some(Cause::Start) => {
                 let until = now.after(self.pause);
                 self.paused = Some(StartPause { until, why: outcome.detail.clone() });
-                self.pause = Millis(self.pause.0.saturating_mul(2)).min(PAUSE_MAX);
+                self.pause = BACKOFF.after(self.pause);
             }
             Some(
                 Cause::Exit
@@ -259,7 +259,7 @@ impl SelfTest {
     /// An attempt has started.
     pub(crate) fn handle_start(&mut self) {
         self.paused = None;
-        self.pause = PAUSE_MIN;
+        self.pause = BACKOFF.base;
     }
 
     /// Why nothing new can start here; none if it can.
@@ -306,10 +306,10 @@ mod tests {
         assert_eq!(cause(&self_test, 0), None);
         let refused = Outcome::of(Ending::Refused, "cannot fork").by(Cause::Start);
         end(&mut self_test, 0, &refused);
-        assert_eq!(cause(&self_test, PAUSE_MIN.0 - 1), Some(Cause::Start));
-        assert_eq!(cause(&self_test, PAUSE_MIN.0), None);
-        end(&mut self_test, PAUSE_MIN.0, &refused);
-        assert_eq!(cause(&self_test, 2 * PAUSE_MIN.0), Some(Cause::Start), "twice as long");
+        assert_eq!(cause(&self_test, BACKOFF.base.0 - 1), Some(Cause::Start));
+        assert_eq!(cause(&self_test, BACKOFF.base.0), None);
+        end(&mut self_test, BACKOFF.base.0, &refused);
+        assert_eq!(cause(&self_test, 2 * BACKOFF.base.0), Some(Cause::Start), "twice as long");
         self_test.handle_start();
         assert_eq!(cause(&self_test, 0), None);
     }

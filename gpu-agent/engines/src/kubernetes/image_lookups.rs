@@ -8,6 +8,7 @@ use fabric_daemon::beside;
 use fabric_quic::env::Env;
 use gpu_agent_core::allocations::Submission;
 use parking_lot::Mutex;
+use specs::backoff::Backoff;
 use specs::unit::{Instant, Millis};
 use specs::wire::engine::{Obstacle, RequestOrder};
 
@@ -18,9 +19,7 @@ use super::registry::{ImageQuery, ResolvedImage};
 
 /// A failure that may pass is final after this long.
 const RETRY_SPAN: Millis = Millis(60_000);
-/// The pause between two tries doubles from the first value to the second.
-const PAUSE_MIN: Millis = Millis(1_000);
-const PAUSE_MAX: Millis = Millis(10_000);
+const BACKOFF: Backoff = Backoff { base: Millis(1_000), cap: Millis(10_000) };
 /// A slower lookup is an obstacle, so that its requests yield their room to other jobs.
 const STALL_SPAN: Millis = Millis(5_000);
 /// A failure is remembered this long after its lookup began.
@@ -175,7 +174,7 @@ impl ImageLookup {
 async fn look_up(query: ImageQuery, progress: Weak<Mutex<LookupProgress>>) {
     let env = &query.env;
     let ends_at = env.clock.now().after(RETRY_SPAN);
-    let mut pause = PAUSE_MIN;
+    let mut pause = BACKOFF.base;
     loop {
         let tried_millis = u128::from(env.clock.wall().0);
         let copy = query.clone();
@@ -192,6 +191,6 @@ async fn look_up(query: ImageQuery, progress: Weak<Mutex<LookupProgress>>) {
             return;
         }
         env.sleep(pause).await;
-        pause = pause.times(2).min(PAUSE_MAX);
+        pause = BACKOFF.after(pause);
     }
 }

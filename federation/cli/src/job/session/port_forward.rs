@@ -14,6 +14,7 @@ use federation_terminal::app::App;
 use federation_terminal::error::{Failure, Outcome};
 use federation_terminal::output::{self, note};
 use futures::future::select_all;
+use specs::backoff::Backoff;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 use specs::wire::client::{JobState, JobView};
@@ -26,9 +27,8 @@ use super::target::{
 };
 
 const MASTER_PORT: &str = "MASTER_PORT";
-/// The pause before a session is opened again. It doubles up to [`PAUSE_MAX`].
-const PAUSE: Millis = Millis(500);
-const PAUSE_MAX: Millis = Millis(10_000);
+/// The pause before a session is opened again.
+const BACKOFF: Backoff = Backoff { base: Millis(500), cap: Millis(10_000) };
 /// How long open connections may take to end after their job.
 const DRAIN_SPAN: Millis = Millis(5_000);
 
@@ -93,7 +93,7 @@ async fn forward(app: &App, client: &mut Client, args: PortForwardArgs) -> Outco
 impl PortForwarder<'_> {
     /// Returns the job when it has ended.
     async fn follow(&mut self, client: &mut Client, mut job: JobView) -> Outcome<JobView> {
-        let mut pause = PAUSE;
+        let mut pause = BACKOFF.base;
         let mut reported = String::new();
         loop {
             job = wait_for_start(client, job).await?;
@@ -103,7 +103,7 @@ impl PortForwarder<'_> {
             let fault = match self.access.forward(job.epoch).await {
                 Ok(opened) => {
                     note(&format!("connected to attempt {} at {}", job.epoch, host_text(&job)));
-                    pause = PAUSE;
+                    pause = BACKOFF.base;
                     reported.clear();
                     self.serve(opened).await
                 }
@@ -117,7 +117,7 @@ impl PortForwarder<'_> {
                 reported = fault.message;
             }
             job = changed(client, &job, pause).await?;
-            pause = pause.times(2).min(PAUSE_MAX);
+            pause = BACKOFF.after(pause);
         }
     }
 
@@ -131,7 +131,7 @@ impl PortForwarder<'_> {
             };
             let Ok((connection, _)) = accepted else {
                 // The process may be out of descriptors.
-                self.app.env().sleep(PAUSE).await;
+                self.app.env().sleep(BACKOFF.base).await;
                 continue;
             };
             let carrying = carry(session.clone(), self.listeners[position].remote, connection);

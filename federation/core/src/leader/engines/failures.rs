@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use federation_state::rules::engines;
 use federation_state::state::{NodeRequest, RequestSpec, RequestedAttempt, State};
+use specs::backoff::Backoff;
 use specs::codec::Message;
 use specs::id::{NodeId, NodeRequestId, SiteId};
 use specs::unit::{GpuCount, Instant, Millis};
@@ -15,15 +16,13 @@ use specs::version::ClusterVersion;
 use specs::wire::engine::AllocationShape;
 
 /// The pause after a request has failed. It doubles with each further failure.
-const BACKOFF_MIN: Millis = Millis(5_000);
-const BACKOFF_MAX: Millis = Millis(300_000);
+const BACKOFF: Backoff = Backoff { base: Millis(5_000), cap: Millis(300_000) };
 /// How long the requests of a user go last after one has failed. It is also the longest pause of a
 /// request that only has to wait.
 pub(super) const YIELD_SPAN: Millis = Millis(30_000);
 /// For this long after an obstacle, no room is kept or cleared for the requests of its group. The
 /// pause doubles while the obstacle lasts.
-const CLAIM_PAUSE_MIN: Millis = Millis(300_000);
-const CLAIM_PAUSE_MAX: Millis = Millis(8 * 3_600_000);
+const CLAIM_BACKOFF: Backoff = Backoff { base: Millis(300_000), cap: Millis(8 * 3_600_000) };
 /// An engine gives up an attempt after this many failures of the kind [`FailureKind::Start`].
 const FAILED_STARTS_MAX: u32 = 5;
 /// The same for [`FailureKind::Stall`] and [`FailureKind::Gpu`]. Their pauses add up to over an hour.
@@ -233,7 +232,7 @@ impl Failures {
         let failed = self.attempts.values().flat_map(BTreeMap::values).filter(|it| !it.is_final);
         let waiting: BTreeSet<&RequestGroup> = failed.filter_map(|it| it.group.as_ref()).collect();
         self.groups
-            .retain(|group, it| waiting.contains(group) || now.since(it.retry_at) < BACKOFF_MAX);
+            .retain(|group, it| waiting.contains(group) || now.since(it.retry_at) < BACKOFF.cap);
         if self.attempts.is_empty() {
             return;
         }
@@ -243,7 +242,7 @@ impl Failures {
                 return engines::waiting_job(state, attempt).is_some();
             }
             demanded.contains(attempt)
-                || by_engine.values().any(|it| now.since(it.retry_at) < BACKOFF_MAX)
+                || by_engine.values().any(|it| now.since(it.retry_at) < BACKOFF.cap)
         });
     }
 }
@@ -283,7 +282,7 @@ impl GroupFailures {
         if now >= self.claims_at
             && !matches!(failure.kind, FailureKind::Start | FailureKind::Unknown)
         {
-            self.claim_pause = self.claim_pause.times(2).clamp(CLAIM_PAUSE_MIN, CLAIM_PAUSE_MAX);
+            self.claim_pause = CLAIM_BACKOFF.after(self.claim_pause);
             self.claims_at = now.after(self.claim_pause);
         }
         // Requests that fail together count once.
@@ -301,6 +300,6 @@ impl GroupFailures {
 }
 
 fn pause(kind: FailureKind, earlier_failures: u32) -> Millis {
-    let longest = if kind == FailureKind::Wait { YIELD_SPAN } else { BACKOFF_MAX };
-    BACKOFF_MIN.times(1 << earlier_failures.min(16)).min(longest)
+    let cap = if kind == FailureKind::Wait { YIELD_SPAN } else { BACKOFF.cap };
+    Backoff { cap, ..BACKOFF }.pause(earlier_failures)
 }

@@ -6,14 +6,13 @@ use alloc::vec::Vec;
 use federation_state::rules::peer_proofs;
 use federation_state::state::table::Table;
 use federation_state::state::{BorrowedGrant, BorrowedGrantKey, State};
+use specs::backoff::Backoff;
 use specs::id::SiteId;
 use specs::unit::{Instant, Millis};
 use specs::wire::peer::{PROOFS_SHOWN_MAX, PeerReport, ProofKey, ShownProof};
 
-/// The delay before a missing proof is requested again. It doubles with each request.
-const RETRY_DELAY: Millis = Millis(1_000);
-/// The longest delay. It also applies to a proof that was refused.
-const RETRY_DELAY_MAX: Millis = Millis(60_000);
+/// The delay before a missing proof is requested again. A refused proof gets the longest one.
+const BACKOFF: Backoff = Backoff { base: Millis(1_000), cap: Millis(60_000) };
 /// A proof that was requested at most this often is still expected to arrive.
 const TRIES_AWAITED: u32 = 3;
 /// The count that is stored for a refused proof.
@@ -59,9 +58,7 @@ impl ProofRequests {
         for key in &due {
             let first = ProofRetry { tries: 0, next: now };
             let retry = self.requested.entry(key.clone()).or_insert(first);
-            let factor = 1u64.checked_shl(retry.tries).unwrap_or(u64::MAX);
-            let delay = Millis(RETRY_DELAY.0.saturating_mul(factor));
-            retry.next = now.after(delay.min(RETRY_DELAY_MAX));
+            retry.next = now.after(BACKOFF.pause(retry.tries));
             retry.tries = retry.tries.saturating_add(1);
         }
         due
@@ -70,7 +67,7 @@ impl ProofRequests {
     /// Records that the host sent an invalid proof.
     pub(super) fn refuse(&mut self, now: Instant, key: &ProofKey) {
         if let Some(retry) = self.requested.get_mut(key) {
-            *retry = ProofRetry { tries: TRIES_REFUSED, next: now.after(RETRY_DELAY_MAX) };
+            *retry = ProofRetry { tries: TRIES_REFUSED, next: now.after(BACKOFF.cap) };
         }
     }
 

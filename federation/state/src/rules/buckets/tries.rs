@@ -5,6 +5,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use specs::backoff::Backoff;
 use specs::id::JobId;
 use specs::job::buckets::BucketUrl;
 use specs::job::files::is_within;
@@ -17,8 +18,7 @@ use crate::rules::files::parts::result_state;
 use crate::state::buckets::export_ids;
 use crate::state::{BucketTask, Job, State};
 
-const RETRY_DELAY_MIN: Millis = Millis(1_000);
-const RETRY_DELAY_MAX: Millis = Millis(300_000);
+const BACKOFF: Backoff = Backoff { base: Millis(1_000), cap: Millis(300_000) };
 /// An import is tried for about an hour.
 const IMPORT_TRIES_MAX: u32 = 20;
 /// An export is tried for about a day.
@@ -36,8 +36,7 @@ pub enum Prerequisite {
 /// The earliest time of the next try; none unless a try has failed.
 pub fn retry_at(task: &BucketTask) -> Option<Timestamp> {
     let doublings = task.failures.checked_sub(1)?;
-    let delay = Millis(RETRY_DELAY_MIN.0.saturating_mul(2_u64.saturating_pow(doublings)));
-    Some(task.ended_at.after(delay.min(RETRY_DELAY_MAX)))
+    Some(task.ended_at.after(BACKOFF.pause(doublings)))
 }
 
 pub(crate) fn tries_max(id: BucketTaskId) -> u32 {
@@ -47,7 +46,7 @@ pub(crate) fn tries_max(id: BucketTaskId) -> u32 {
 /// True if the task waits only for a store. A clock that was set back delays no try.
 pub fn is_due(state: &State, id: BucketTaskId, task: &BucketTask, at: Timestamp) -> bool {
     task.state == BucketTaskState::Waiting
-        && retry_at(task).is_none_or(|due| due <= at || task.ended_at > at.after(RETRY_DELAY_MAX))
+        && retry_at(task).is_none_or(|due| due <= at || task.ended_at > at.after(BACKOFF.cap))
         && prerequisite(state, id, task).is_none()
         && !is_orphaned(state, id, task)
 }

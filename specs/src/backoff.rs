@@ -1,6 +1,6 @@
-//! When to try again: exponential back-off with full jitter. Chance is passed in.
+//! When to try again: exponential back-off, with or without jitter. Chance is passed in.
 
-use specs::unit::Millis;
+use crate::unit::Millis;
 
 /// How long to wait between tries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,13 +12,22 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The wait after the try numbered `attempt`, from zero: anything from zero to
-    /// `base × 2^attempt`, at most `cap`. Full jitter spreads a herd better than any fixed part.
+    /// The wait after the try numbered `attempt`, from zero: `base × 2^attempt`, at most `cap`.
+    #[must_use]
+    pub fn pause(&self, attempt: u32) -> Millis {
+        self.base.times(2u64.saturating_pow(attempt)).min(self.cap)
+    }
+
+    /// The wait that follows `previous`, for a caller that does not count its tries.
+    #[must_use]
+    pub fn after(&self, previous: Millis) -> Millis {
+        previous.times(2).max(self.base).min(self.cap)
+    }
+
+    /// Anything from zero to [`Self::pause`]. Full jitter spreads a herd better than any fixed part.
     #[must_use]
     pub fn delay(&self, attempt: u32, random: u64) -> Millis {
-        let doubled = 1u64.checked_shl(attempt).unwrap_or(u64::MAX);
-        let ceiling = self.base.0.saturating_mul(doubled).min(self.cap.0);
-        match ceiling.checked_add(1) {
+        match self.pause(attempt).0.checked_add(1) {
             Some(values) => Millis(random % values),
             None => Millis(random),
         }
@@ -42,6 +51,14 @@ mod tests {
         assert_eq!(ceiling(5), Millis(2_000));
         assert_eq!(ceiling(63), Millis(2_000));
         assert_eq!(ceiling(u32::MAX), Millis(2_000));
+    }
+
+    #[test]
+    fn each_pause_follows_from_the_one_before() {
+        assert_eq!(BACKOFF.after(Millis::ZERO), BACKOFF.pause(0));
+        for attempt in 0..70 {
+            assert_eq!(BACKOFF.after(BACKOFF.pause(attempt)), BACKOFF.pause(attempt + 1));
+        }
     }
 
     #[test]
