@@ -9,6 +9,7 @@ use core::fmt;
 use core::str::FromStr;
 
 use crate::id::NAME_LEN_MAX;
+use crate::job::host_list::NumberRange;
 
 /// Longest pattern, in bytes.
 pub const PATTERN_LEN_MAX: usize = 127;
@@ -32,16 +33,7 @@ pub struct NodeNames {
 enum Piece {
     Text(String),
     Any,
-    Numbers(Vec<Numbers>),
-}
-
-/// An inclusive range of numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Numbers {
-    first: u32,
-    last: u32,
-    /// How many digits each has; zero for as many as it needs.
-    digits: usize,
+    Numbers(Vec<NumberRange>),
 }
 
 impl NodeNames {
@@ -109,49 +101,6 @@ impl NodeNames {
     }
 }
 
-impl Numbers {
-    fn count(self) -> u32 {
-        (self.last - self.first).saturating_add(1)
-    }
-
-    fn texts(self) -> impl Iterator<Item = String> {
-        let digits = self.digits;
-        (self.first..=self.last).map(move |number| alloc::format!("{number:0digits$}"))
-    }
-
-    fn has(self, digits: &str) -> bool {
-        let is_written_so = if self.digits == 0 {
-            digits.len() == 1 || !digits.starts_with('0')
-        } else {
-            digits.len() == self.digits
-        };
-        let number = digits.parse::<u32>();
-        is_written_so && number.is_ok_and(|it| (self.first..=self.last).contains(&it))
-    }
-}
-
-impl FromStr for Numbers {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, &'static str> {
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let (Some(low), Some(high)) = (parse_digits(first), parse_digits(last)) else {
-            return Err("brackets hold numbers, as in [1-16] or [001-128,200]");
-        };
-        if low > high {
-            return Err("the first number of a range is the smaller one");
-        }
-        let is_padded = first.len() > 1 && first.starts_with('0');
-        if is_padded && first.len() != last.len() {
-            return Err(
-                "with leading zeros, both ends of a range need the same number of digits, as in \
-                 [001-128]",
-            );
-        }
-        Ok(Self { first: low, last: high, digits: if is_padded { first.len() } else { 0 } })
-    }
-}
-
 impl FromStr for NodeNames {
     type Err = PatternError;
 
@@ -180,7 +129,7 @@ impl NodeNames {
                     let inner = rest[1..].split_once(']');
                     let (inner, after) = inner.ok_or("a bracket is not closed")?;
                     let numbers: Result<_, &'static str> =
-                        inner.split(',').map(str::parse).collect();
+                        inner.split(',').map(NumberRange::parse_strictly).collect();
                     pieces.push(Piece::Numbers(numbers?));
                     after
                 }
@@ -205,11 +154,6 @@ impl fmt::Display for NodeNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.text)
     }
-}
-
-/// Parses a number without a sign.
-fn parse_digits(digits: &str) -> Option<u32> {
-    digits.parse().ok().filter(|_| digits.bytes().all(|c| c.is_ascii_digit()))
 }
 
 fn is_name_char(c: char) -> bool {

@@ -2,10 +2,11 @@
 
 pub mod commands;
 pub mod getopt;
-pub mod hostlist;
 pub mod options;
 pub mod pyxis;
 pub mod script;
 pub mod step;
 pub mod values;
 pub mod variables;
+
+pub use specs::job::host_list::slurm as hostlist;

@@ -2,11 +2,67 @@
 //! `dgx[0001-1250]`, `10.0.3.[17-32]`. A launch carries the list to every node of the gang, so that the length of the list
 //! counts once for each node.
 
+pub mod slurm;
+
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use crate::job::NODES_MAX;
+
+/// An inclusive range of numbers between the brackets of a list, such as `01-16` or `7`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NumberRange {
+    first: u32,
+    last: u32,
+    /// Shorter numbers are filled with leading zeros.
+    digits: usize,
+}
+
+impl NumberRange {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let number = |digits: &str| digits.parse().ok().filter(|_| !digits.starts_with('+'));
+        let (low, high) = text.split_once('-').unwrap_or((text, text));
+        let (Some(first), Some(last)) = (number(low), number(high)) else {
+            return Err("brackets hold numbers, as in [1-16] or [001-128,200]");
+        };
+        if first > last {
+            return Err("the first number of a range is the smaller one");
+        }
+        Ok(Self { first, last, digits: low.len() })
+    }
+
+    /// Also refuses `01-128`, which Slurm accepts.
+    pub(crate) fn parse_strictly(text: &str) -> Result<Self, &'static str> {
+        let range = Self::parse(text)?;
+        let is_padded = range.digits > 1 && text.starts_with('0');
+        if is_padded && text.rsplit('-').next().is_some_and(|last| last.len() != range.digits) {
+            return Err(
+                "with leading zeros, both ends of a range need the same number of digits, as in \
+                 [001-128]",
+            );
+        }
+        Ok(range)
+    }
+
+    pub(crate) fn count(self) -> u32 {
+        (self.last - self.first).saturating_add(1)
+    }
+
+    pub(crate) fn texts(self) -> impl Iterator<Item = String> {
+        (self.first..=self.last).map(move |number| self.text(number))
+    }
+
+    pub(crate) fn has(self, digits: &str) -> bool {
+        digits
+            .parse()
+            .is_ok_and(|it| (self.first..=self.last).contains(&it) && self.text(it) == digits)
+    }
+
+    fn text(self, number: u32) -> String {
+        format!("{number:0digits$}", digits = self.digits)
+    }
+}
 
 /// An address with the number that may differ from that of the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,45 +140,36 @@ impl Run<'_> {
 /// The addresses of a folded list. At most [`NODES_MAX`] of them.
 #[must_use]
 pub fn expand(folded: &[String]) -> Vec<String> {
-    let most = usize::try_from(NODES_MAX).unwrap_or(usize::MAX);
     let mut addresses = Vec::new();
     for text in folded {
-        match parse_range(text) {
-            Some(range) => {
-                let Range { before, first, last, digits, after } = range;
-                let names =
-                    (first..=last).map(|number| format!("{before}{number:0digits$}{after}"));
-                addresses.extend(names.take(most - addresses.len()));
-            }
-            None => addresses.push(text.clone()),
+        let before = addresses.len();
+        // An IPv6 address in brackets has no range.
+        if expand_entry("", text, &mut addresses).is_none() && addresses.len() == before {
+            addresses.push(text.clone());
         }
-        if addresses.len() >= most {
+        if addresses.len() >= NODES_MAX as usize {
+            addresses.truncate(NODES_MAX as usize);
             break;
         }
     }
     addresses
 }
 
-struct Range<'a> {
-    before: &'a str,
-    first: u32,
-    last: u32,
-    digits: usize,
-    after: &'a str,
-}
-
-/// None for a text without a range, such as an IPv6 address in brackets.
-fn parse_range(text: &str) -> Option<Range<'_>> {
-    let (before, rest) = text.split_once('[')?;
-    let (range, after) = rest.split_once(']')?;
-    let (first, last) = range.split_once('-')?;
-    Some(Range {
-        before,
-        first: first.parse().ok()?,
-        last: last.parse().ok()?,
-        digits: first.len(),
-        after,
-    })
+/// None if the entry is malformed, or names more hosts than a job can have.
+fn expand_entry(prefix: &str, entry: &str, hosts: &mut Vec<String>) -> Option<()> {
+    if !entry.contains('[') {
+        hosts.push(format!("{prefix}{entry}"));
+        return (hosts.len() <= NODES_MAX as usize).then_some(());
+    }
+    // The innermost brackets, since those of an IPv6 address may surround them.
+    let (head, after) = entry.split_once(']')?;
+    let (before, ranges) = head.rsplit_once('[')?;
+    for range in ranges.split(',') {
+        for number in NumberRange::parse(range).ok()?.texts() {
+            expand_entry(&format!("{prefix}{before}{number}"), after, hosts)?;
+        }
+    }
+    Some(())
 }
 
 #[cfg(test)]
@@ -152,6 +199,11 @@ mod tests {
         assert_eq!(folded("fe80::1 fe80::2 [fe80::3]"), ["fe80::[1-2]", "[fe80::3]"]);
         assert_eq!(folded("n99999999999 n99999999999"), ["n99999999999", "n99999999999"]);
         assert_eq!(folded("007 008"), ["[007-008]"]);
+    }
+
+    #[test]
+    fn consecutive_ipv6_addresses_in_brackets_survive_folding() {
+        assert_eq!(folded("[fd00::1] [fd00::2]"), ["[fd00::[1-2]]"]);
     }
 
     #[test]

@@ -112,8 +112,9 @@ fn ignored_options(state: &State, spec: &JobSpec) -> Option<String> {
 
 fn check_node_lists(state: &State, spec: &JobSpec) -> Result<(), Fault> {
     let lists = spec.cluster.iter().flat_map(|options| options.node_lists());
-    let ranges: Vec<String> = lists.flat_map(|list| ranges(list)).collect();
-    let names: BTreeSet<String> = host_list::expand(&ranges).into_iter().collect();
+    let entries = lists.flat_map(|list| host_list::slurm::entries(list));
+    let entries: Vec<String> = entries.map(String::from).collect();
+    let names: BTreeSet<String> = host_list::expand(&entries).into_iter().collect();
     if names.is_empty() {
         return Ok(());
     }
@@ -128,28 +129,6 @@ fn check_node_lists(state: &State, spec: &JobSpec) -> Result<(), Fault> {
     );
     Err(Fault::new(FaultCode::InvalidArgument, message)
         .with_hint("select nodes by their attributes, or ask the operator to drain a faulty one"))
-}
-
-/// Splits Slurm's `a,n[1,3-4]` into `a`, `n1` and `n[3-4]`.
-fn ranges(list: &str) -> Vec<String> {
-    let mut ranges = Vec::new();
-    let mut is_in_brackets = false;
-    let items = list.split(|c| {
-        is_in_brackets = c == '[' || (is_in_brackets && c != ']');
-        c == ',' && !is_in_brackets
-    });
-    for item in items {
-        let (before, rest) = item.split_once('[').unwrap_or((item, "]"));
-        let (numbers, after) = rest.split_once(']').unwrap_or((rest, ""));
-        ranges.extend(numbers.split(',').map(|it| {
-            if it.contains('-') {
-                format!("{before}[{it}]{after}")
-            } else {
-                format!("{before}{it}{after}")
-            }
-        }));
-    }
-    ranges
 }
 
 /// A reservation of the site has precedence over one of a Slurm cluster.

@@ -1,6 +1,11 @@
-//! Slurm's notation for lists of hosts.
+//! Lists of hosts as Slurm's commands read and print them: one text, with commas.
 
-use specs::job::NODES_MAX;
+use alloc::borrow::ToOwned;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::expand_entry;
 
 /// Expands a list such as `login,gpu[01-03,7]`.
 ///
@@ -9,14 +14,14 @@ use specs::job::NODES_MAX;
 pub fn expand_hosts(list: &str) -> Result<Vec<String>, String> {
     let mut hosts = Vec::new();
     for entry in entries(list) {
-        expand("", entry, &mut hosts)
+        expand_entry("", entry, &mut hosts)
             .ok_or_else(|| format!("`{entry}` is not a valid list of hosts"))?;
     }
     if hosts.is_empty() { Err("the list of hosts is empty".into()) } else { Ok(hosts) }
 }
 
 /// Splits a list at the commas and spaces outside brackets.
-pub(crate) fn entries(list: &str) -> impl Iterator<Item = &str> {
+pub fn entries(list: &str) -> impl Iterator<Item = &str> {
     let mut depth = 0;
     let entries = list.split(move |c: char| {
         depth += i32::from(c == '[') - i32::from(c == ']');
@@ -35,14 +40,15 @@ pub fn fold_hosts(hosts: &[String]) -> String {
 
 /// A host name that sorts `n9` before `n10`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct NumberedHost<'a> {
+pub struct NumberedHost<'a> {
     prefix: &'a str,
     number: Option<u32>,
     digits: &'a str,
 }
 
 impl<'a> NumberedHost<'a> {
-    pub(crate) fn of(host: &'a str) -> Self {
+    #[must_use]
+    pub fn of(host: &'a str) -> Self {
         let prefix = host.trim_end_matches(|c: char| c.is_ascii_digit());
         let digits = &host[prefix.len()..];
         Self { prefix, number: digits.parse().ok(), digits }
@@ -64,24 +70,6 @@ fn fold_group(group: &[NumberedHost]) -> String {
         _ => run[0].digits.to_owned(),
     });
     format!("{prefix}[{}]", ranges.collect::<Vec<_>>().join(","))
-}
-
-/// None if the entry is malformed, or names more hosts than a job can have.
-fn expand(prefix: &str, entry: &str, hosts: &mut Vec<String>) -> Option<()> {
-    let Some((before, rest)) = entry.split_once('[') else {
-        hosts.push(format!("{prefix}{entry}"));
-        return (hosts.len() <= NODES_MAX as usize).then_some(());
-    };
-    let (ranges, after) = rest.split_once(']')?;
-    for range in ranges.split(',') {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let digits = first.len();
-        let first: u32 = first.parse().ok()?;
-        for number in first..=last.parse().ok().filter(|last| *last >= first)? {
-            expand(&format!("{prefix}{before}{number:0digits$}"), after, hosts)?;
-        }
-    }
-    Some(())
 }
 
 #[cfg(test)]
