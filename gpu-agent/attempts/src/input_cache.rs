@@ -33,6 +33,7 @@ use specs::unit::Millis;
 use tokio::sync::{Notify, watch};
 
 use crate::account_cache::AccountCaches;
+use crate::cache_sweeper;
 use crate::files::Attempts;
 use crate::input_metrics::InputMetrics;
 pub(crate) use directory::HeldEntry;
@@ -44,8 +45,8 @@ use options::InputCacheOptions;
 
 /// How often the free space is checked.
 const POLL_INTERVAL: Millis = Millis(1_000);
-/// The directory is listed after this many checks, because other agents may change it.
-const POLLS_PER_SWEEP: u32 = 30;
+/// How often the directory is listed, because other agents may change it.
+const SWEEP_INTERVAL: Millis = Millis(30_000);
 
 type FillFuture = BoxFuture<'static, Result<HeldEntry, Fault>>;
 
@@ -221,7 +222,16 @@ impl InputCache {
 
     fn spawn(cache: Self) -> Arc<Self> {
         let cache = Arc::new(cache);
-        cache.env.spawn(cache.clone().run());
+        let swept = cache.clone();
+        let mut swept_at = cache.env.clock.now();
+        cache_sweeper::start(&cache.env, "input-cache", cache.sweep_due.clone(), move |is_due| {
+            let now = swept.env.clock.now();
+            if is_due || now.since(swept_at) >= SWEEP_INTERVAL || swept.has_surplus() {
+                swept.sweep();
+                swept_at = now;
+            }
+            Some(if swept.index.lock().entries.is_empty() { SWEEP_INTERVAL } else { POLL_INTERVAL })
+        });
         cache
     }
 
@@ -258,29 +268,10 @@ impl InputCache {
         future
     }
 
-    async fn run(self: Arc<Self>) {
-        loop {
-            let cache = self.clone();
-            // The next sweep does the same work.
-            let _ = beside::run("input-cache", move || cache.sweep()).await;
-            for _ in 0..POLLS_PER_SWEEP {
-                let is_due = self.env.timeout(POLL_INTERVAL, self.sweep_due.notified()).await;
-                if is_due.is_ok() || self.has_surplus().await {
-                    break;
-                }
-            }
-        }
-    }
-
-    async fn has_surplus(&self) -> bool {
-        if self.index.lock().entries.is_empty() {
-            return false;
-        }
-        if self.index.lock().has_surplus() {
-            return true;
-        }
-        let evictor = self.evictor.clone();
-        beside::run("input-cache", move || evictor.lacks_free_space()).await.unwrap_or(false)
+    /// Blocks on the disk.
+    fn has_surplus(&self) -> bool {
+        let exceeds_limits = self.index.lock().has_surplus();
+        exceeds_limits || self.evictor.lacks_free_space()
     }
 
     /// Blocks on the disk.

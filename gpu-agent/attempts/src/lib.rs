@@ -14,6 +14,7 @@
 pub mod account_cache;
 pub mod activity;
 pub mod adopt;
+mod cache_sweeper;
 pub(crate) mod checkpoints;
 pub mod cleanup;
 pub(crate) mod descriptors;

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread;
-use std::time::Duration;
+use std::sync::Arc;
 
 use fabric_quic::env::Env;
 use specs::unit::{Millis, Timestamp};
 
 use super::{AccountCaches, CacheFolder};
+use crate::cache_sweeper::{self, CacheLimits, EntrySize};
 use crate::directory_tree::DiskUsage;
 use crate::files::Attempts;
 
@@ -24,14 +23,14 @@ const PAUSE_FACTOR: u64 = 100;
 const PAUSE_MIN: Millis = Millis(5_000);
 const PAUSE_MAX: Millis = Millis(300_000);
 
-/// Sweeps on a thread, which ends when this is dropped.
+/// The folders are swept until this is dropped.
 pub struct CacheSweeper {
     /// False if attempts get no cache folder.
     pub is_enabled: bool,
-    _stop: Sender<()>,
+    _running: Arc<()>,
 }
 
-pub(super) struct CacheLimits {
+pub(super) struct FolderLimits {
     caches: AccountCaches,
     folder_bytes_max: u64,
     /// The folders that no attempt had during their measurement, by name.
@@ -49,44 +48,38 @@ impl CacheSweeper {
         let disk = rustix::fs::statvfs(attempts.directory())?;
         let bytes_max =
             bytes_max.unwrap_or(disk.f_blocks.saturating_mul(disk.f_frsize) / DISK_PARTS);
-        let limits = CacheLimits::new(AccountCaches::beside(attempts), bytes_max);
-        let (stop, stopped) = mpsc::channel();
-        let env = env.clone();
-        thread::Builder::new()
-            .name("account-caches".into())
-            .spawn(move || limits.run(&env, &stopped))?;
-        Ok(Self { is_enabled: bytes_max > 0, _stop: stop })
+        let mut limits = FolderLimits::new(AccountCaches::beside(attempts), bytes_max);
+        let running = Arc::new(());
+        let is_running = Arc::downgrade(&running);
+        let clock = env.clock.clone();
+        cache_sweeper::start(env, "account-caches", Arc::default(), move |_| {
+            is_running.upgrade()?;
+            let began = clock.now();
+            limits.sweep(clock.wall());
+            Some(clock.now().since(began).times(PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX))
+        });
+        Ok(Self { is_enabled: bytes_max > 0, _running: running })
     }
 }
 
-impl CacheLimits {
+impl FolderLimits {
     pub(super) fn new(caches: AccountCaches, folder_bytes_max: u64) -> Self {
         Self { caches, folder_bytes_max, sizes: BTreeMap::new() }
-    }
-
-    fn run(mut self, env: &Env, stopped: &Receiver<()>) {
-        let mut pause = PAUSE_MIN;
-        while stopped.recv_timeout(Duration::from_millis(pause.0)) == Err(RecvTimeoutError::Timeout)
-        {
-            let began = env.clock.now();
-            self.sweep(env.clock.wall());
-            pause = env.clock.now().since(began).times(PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
-        }
     }
 
     /// Keeps the most recently used folders that fit.
     pub(super) fn sweep(&mut self, now: Timestamp) {
         let mut earlier = std::mem::take(&mut self.sizes);
-        let mut bytes_left = self.folder_bytes_max.saturating_mul(TOTAL_FACTOR);
-        for (nth, folder) in self.caches.folders().iter().rev().enumerate() {
+        let mut measured = Vec::new();
+        for folder in self.caches.folders() {
             if !folder.is_current() {
                 folder.delete_unless_used();
                 continue;
             }
             let bytes = if folder.log_out_unless_used() {
-                self.measure_unused(folder, earlier.remove(&folder.name))
+                self.measure_unused(&folder, earlier.remove(&folder.name))
             } else {
-                size_of_folder(folder)
+                size_of_folder(&folder)
             };
             if bytes > self.folder_bytes_max {
                 tracing::info!(
@@ -99,13 +92,15 @@ impl CacheLimits {
                 folder.delete_unless_used();
                 continue;
             }
-            let is_surplus = bytes > bytes_left
-                || nth >= FOLDERS_MAX
-                || now.since(folder.used_at) > UNUSED_SPAN_MAX;
-            if !is_surplus || !folder.delete_unless_used() {
-                bytes_left = bytes_left.saturating_sub(bytes);
-            }
+            measured.push((folder, bytes));
         }
+        let bytes_max = self.folder_bytes_max.saturating_mul(TOTAL_FACTOR);
+        let size = |(folder, bytes): &(CacheFolder, u64)| EntrySize {
+            bytes: *bytes,
+            is_expired: now.since(folder.used_at) > UNUSED_SPAN_MAX,
+        };
+        let limits = CacheLimits { bytes_max, entries_max: FOLDERS_MAX };
+        limits.trim(measured, size, |_| false, |(folder, _)| folder.delete_unless_used());
     }
 
     fn measure_unused(&mut self, folder: &CacheFolder, earlier: Option<MeasuredSize>) -> u64 {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use super::sweeper::CacheLimits;
+use super::sweeper::FolderLimits;
 use super::*;
 
 const LIMIT: usize = 100_000;
@@ -26,7 +26,7 @@ fn release(held: HeldCache) -> PathBuf {
 }
 
 fn sweep(caches: &AccountCaches) {
-    CacheLimits::new(caches.clone(), LIMIT as u64).sweep(Timestamp(0));
+    FolderLimits::new(caches.clone(), LIMIT as u64).sweep(Timestamp(0));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use rustix::fs::{StatVfs, statvfs};
 use specs::unit::{Millis, Timestamp};
 
 use super::directory::{CacheDirectory, EntryActivity, EntryKey, EntryRecord, StoredEntry};
+use crate::cache_sweeper::{CacheLimits, EntrySize};
 use crate::files::{FREE_BYTES, FREE_SHARE};
 
 pub(super) const ENTRIES_MAX: usize = 512;
@@ -143,25 +144,10 @@ impl Evictor {
         })
     }
 
-    /// Measures the disk after each eviction, because entries share files.
-    fn trim(&self, mut entries: Vec<StoredEntry>, need: DiskNeed) -> Vec<StoredEntry> {
-        let bytes_max = self.bytes_max();
-        let mut next = 0;
-        while let Some(oldest) = entries.get(next) {
-            let bytes = total_bytes(&entries);
-            let has_space = bytes <= bytes_max && self.shortage(need) == 0;
-            if has_space && entries.len() <= ENTRIES_MAX {
-                break;
-            }
-            // Many small uploads do not displace a data set. Less than half the entries are spared.
-            let is_spared = has_space && oldest.bytes() / 2 > bytes / entries.len() as u64;
-            if !is_spared && self.evict(oldest.key) {
-                entries.remove(next);
-            } else {
-                next += 1;
-            }
-        }
-        entries
+    fn trim(&self, entries: Vec<StoredEntry>, need: DiskNeed) -> Vec<StoredEntry> {
+        let limits = CacheLimits { bytes_max: self.bytes_max(), entries_max: ENTRIES_MAX };
+        let size = |entry: &StoredEntry| EntrySize { bytes: entry.bytes(), is_expired: false };
+        limits.trim(entries, size, |_| self.shortage(need) > 0, |entry| self.evict(entry.key))
     }
 
     /// The bytes that have to be freed. A missing inode counts as one block.

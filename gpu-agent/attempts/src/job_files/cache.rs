@@ -8,9 +8,9 @@
 //! * Only an attempt of the same job reads them, with the rights of its user.
 //! * A copy counts only if it has the expected digest, so any of them may be deleted at any time.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
+use std::mem::take;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,17 +27,19 @@ use tokio::sync::Notify;
 
 use super::copy::copy_entry;
 use super::outbox::{Outbox, OutboxRecord};
+use crate::cache_sweeper::{self, CacheLimits, EntrySize};
 use crate::directory_tree::{self, DiskUsage};
 use crate::files::{Attempts, leases_in};
 
 /// With the default terms, this covers a dead node's lease and the repair after it.
 const CACHED_SPAN: Millis = Millis(30 * 60_000);
-const ATTEMPTS_MAX: usize = 16;
+/// All attempts together also take no more space than is free.
+const LIMITS: CacheLimits = CacheLimits { bytes_max: u64::MAX, entries_max: 16 };
 const SWEEP_INTERVAL: Millis = Millis(1_000);
 
 pub(super) struct FileCache {
     attempts: Attempts,
-    added: Notify,
+    added: Arc<Notify>,
 }
 
 /// What this node has of a job's earlier attempts.
@@ -47,11 +49,9 @@ pub(super) struct EarlierFiles {
     directories: Vec<Directory>,
 }
 
-/// The cached attempts that have been measured.
-#[derive(Default)]
-struct CachedSizes(BTreeMap<LeaseId, CachedSize>);
-
-struct CachedSize {
+/// A cached attempt that has been measured.
+struct MeasuredAttempt {
+    lease: LeaseId,
     bytes: u64,
     since: Instant,
 }
@@ -59,8 +59,14 @@ struct CachedSize {
 impl FileCache {
     /// Continues with the files of earlier processes.
     pub(super) fn start(env: &Env, attempts: &Attempts) -> Arc<Self> {
-        let cache = Arc::new(Self { attempts: attempts.clone(), added: Notify::new() });
-        env.spawn(cache.clone().run(env.clone()));
+        let cache = Arc::new(Self { attempts: attempts.clone(), added: Arc::default() });
+        let swept = cache.clone();
+        let clock = env.clock.clone();
+        let mut measured = Vec::new();
+        cache_sweeper::start(env, "file-cache", cache.added.clone(), move |_| {
+            measured = swept.sweep(clock.now(), take(&mut measured));
+            Some(if swept.is_empty() { CACHED_SPAN } else { SWEEP_INTERVAL })
+        });
         cache
     }
 
@@ -111,35 +117,21 @@ impl FileCache {
         self.leases().is_empty()
     }
 
-    async fn run(self: Arc<Self>, env: Env) {
-        let mut sizes = CachedSizes::default();
-        loop {
-            if self.is_empty() {
-                self.added.notified().await;
-            }
-            let cache = self.clone();
-            let now = env.clock.now();
-            sizes = beside::run("file-cache", move || cache.sweep(now, sizes))
-                .await
-                .unwrap_or_default();
-            env.sleep(SWEEP_INTERVAL).await;
-        }
-    }
-
-    fn sweep(&self, now: Instant, mut sizes: CachedSizes) -> CachedSizes {
+    fn sweep(&self, now: Instant, mut measured: Vec<MeasuredAttempt>) -> Vec<MeasuredAttempt> {
         let leases = self.leases();
-        sizes.0.retain(|lease, _| leases.contains(lease));
+        measured.retain(|attempt| leases.contains(&attempt.lease));
         for lease in leases {
-            sizes.0.entry(lease).or_insert_with(|| {
+            if measured.iter().all(|attempt| attempt.lease != lease) {
                 let mut usage = DiskUsage::default();
                 usage.add_tree(&self.path(lease));
-                CachedSize { bytes: usage.bytes, since: now }
-            });
+                measured.push(MeasuredAttempt { lease, bytes: usage.bytes, since: now });
+            }
         }
-        while let Some(lease) = sizes.pop_surplus(now, self.free_bytes()) {
-            self.remove(lease);
-        }
-        sizes
+        let size = |attempt: &MeasuredAttempt| EntrySize {
+            bytes: attempt.bytes,
+            is_expired: now.since(attempt.since) >= CACHED_SPAN,
+        };
+        LIMITS.trim(measured, size, |bytes| bytes > self.free_bytes(), |it| self.remove(it.lease))
     }
 
     fn free_bytes(&self) -> u64 {
@@ -180,11 +172,13 @@ impl FileCache {
         earlier
     }
 
-    fn remove(&self, lease: LeaseId) {
-        // A later sweep finds what is left.
-        if let Err(error) = directory_tree::remove(&self.path(lease)) {
+    /// Returns false if files are left. A later sweep finds them.
+    fn remove(&self, lease: LeaseId) -> bool {
+        let removed = directory_tree::remove(&self.path(lease));
+        if let Err(error) = &removed {
             tracing::debug!(%lease, %error, "cannot delete the cached files of an attempt");
         }
+        removed.is_ok()
     }
 
     fn leases(&self) -> Vec<LeaseId> {
@@ -208,20 +202,6 @@ impl EarlierFiles {
     }
 }
 
-impl CachedSizes {
-    /// The oldest attempt, if a limit is exceeded. All together take no more space than is free.
-    fn pop_surplus(&mut self, now: Instant, free_bytes: u64) -> Option<LeaseId> {
-        let (&lease, oldest) = self.0.iter().min_by_key(|(_, size)| size.since)?;
-        let bytes: u64 = self.0.values().map(|size| size.bytes).sum();
-        let is_recent = now.since(oldest.since) < CACHED_SPAN;
-        if is_recent && self.0.len() <= ATTEMPTS_MAX && bytes <= free_bytes {
-            return None;
-        }
-        self.0.remove(&lease);
-        Some(lease)
-    }
-}
-
 fn is_predecessor(outbox: &Path, attempt: &OutboxRecord) -> bool {
     OutboxRecord::read(outbox).is_some_and(|it| {
         it.home == attempt.home
@@ -237,23 +217,4 @@ fn copy_verified(from: &Directory, to: &Directory, file: &Entry) -> io::Result<b
     }
     copy_entry(from, to, file)?;
     Ok(Some(digest_of(&to.open_file(&file.path.0)?)?) == file.digest)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn surplus(sizes: &mut CachedSizes, now: Instant, free_bytes: u64) -> Vec<LeaseId> {
-        std::iter::from_fn(|| sizes.pop_surplus(now, free_bytes)).collect()
-    }
-
-    #[test]
-    fn the_oldest_files_are_deleted_at_each_limit() {
-        let numbers = (1..).take(ATTEMPTS_MAX + 1);
-        let sizes = numbers.map(|it| (LeaseId(it), CachedSize { bytes: 10, since: Instant(it) }));
-        let mut sizes = CachedSizes(sizes.collect());
-        assert_eq!(surplus(&mut sizes, Instant(100), 1_000), [LeaseId(1)]);
-        assert_eq!(surplus(&mut sizes, Instant(100), 145), [LeaseId(2), LeaseId(3)]);
-        assert_eq!(surplus(&mut sizes, Instant(4).after(CACHED_SPAN), 1_000), [LeaseId(4)]);
-    }
 }
