@@ -557,7 +557,7 @@ fn start_log(file: Option<PathBuf>) -> Result<Log, Fault> {
 }
 
 fn start_log_at(default: LevelFilter, file: Option<PathBuf>) -> Result<Log, Fault> {
-    let configured = std::env::var("RUST_LOG").ok().and_then(|text| text.parse::<Targets>().ok());
+    let configured = std::env::var("RUST_LOG").ok().and_then(|text| cli::log_filter::parse(&text));
     let filter = configured.unwrap_or_else(|| Targets::new().with_default(default));
     let name = file.as_ref().map_or_else(|| "log".into(), |path| path.display().to_string());
     log::start(filter, file).map_err(|error| internal(&format!("open {name}"), &error))

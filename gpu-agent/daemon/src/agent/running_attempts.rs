@@ -34,15 +34,14 @@ use super::priority;
 const PROGRESS_QUEUE: usize = 64;
 
 pub(super) struct RunningAttempts {
-    /// Its name is part of a label of the metric of collections.
-    engine: Supervisors,
+    supervisors: Supervisors,
     isolator: Isolator,
     containers: ContainerHost,
     attempts: BTreeMap<LeaseId, RunningAttempt>,
     progress: mpsc::Receiver<AttemptProgress>,
 }
 
-specs::collections!(RunningAttempts: attempts, engine);
+specs::collections!(RunningAttempts: attempts, supervisors);
 
 struct RunningAttempt {
     orders: watch::Sender<SupervisorOrders>,
@@ -68,8 +67,8 @@ impl RunningAttempts {
         let store = ImageStores::beside(env, files);
         let containers = ContainerHost::start(options, store, gpus, &isolator.report().obstacle)?;
         let (sender, progress) = mpsc::channel(PROGRESS_QUEUE);
-        let engine = Supervisors::new(env, launcher, files.clone(), marks, gpus, sender)?;
-        Ok(Self { engine, isolator, containers, attempts: BTreeMap::new(), progress })
+        let supervisors = Supervisors::new(env, launcher, files.clone(), marks, gpus, sender)?;
+        Ok(Self { supervisors, isolator, containers, attempts: BTreeMap::new(), progress })
     }
 
     pub(super) fn containers(&self) -> &ContainerHost {
@@ -102,7 +101,7 @@ impl RunningAttempts {
             has_image: assignment.container.is_some(),
         };
         let gpu_milli = share(assignment.launch.spec.needs.gpu_milli);
-        let orders = self.engine.start(assignment, download);
+        let orders = self.supervisors.start(assignment, download);
         self.attempts.insert(lease, RunningAttempt { orders, grace, uses, gpu_milli });
     }
 
@@ -110,7 +109,7 @@ impl RunningAttempts {
     pub(super) fn adopt(&mut self, supervisor: AdoptedSupervisor) {
         let lease = supervisor.lease;
         let Attendance { gpus, gpu_milli, grace, .. } = supervisor.attendance.clone();
-        let orders = self.engine.adopt(supervisor);
+        let orders = self.supervisors.adopt(supervisor);
         let uses = ProbeTarget { gpus, ..ProbeTarget::default() };
         let attempt = RunningAttempt { orders, grace, uses, gpu_milli: share(gpu_milli) };
         self.attempts.insert(lease, attempt);
@@ -214,7 +213,7 @@ impl RunningAttempts {
     }
 
     pub(super) async fn release_if_empty(&self) {
-        self.engine.stop_idle_supervisors().await;
+        self.supervisors.stop_idle_supervisors().await;
         if self.is_empty() {
             self.isolator.release();
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod engine;
 pub(crate) mod faults;
+pub(crate) mod log_filter;
 mod node_health;
 pub(crate) mod probe;
 pub(crate) mod settings;
