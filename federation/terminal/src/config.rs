@@ -164,3 +164,22 @@ pub fn beside(path: &Path, ending: &str) -> PathBuf {
     name.push(ending);
     PathBuf::from(name)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_path_is_below_the_config_home() {
+        let at = |explicit: Option<&str>, config_home: Option<&str>, home: Option<&str>| {
+            path(explicit.map(Path::new), config_home.map(Into::into), home.map(Into::into))
+        };
+        assert_eq!(at(Some("x"), Some("/c"), Some("/h")).unwrap(), Path::new("x"));
+        assert_eq!(at(None, Some("/c"), None).unwrap(), Path::new("/c/spillway/config.toml"));
+        assert_eq!(
+            at(None, Some("c"), Some("/h")).unwrap().parent().unwrap(),
+            Path::new("/h/.config/spillway")
+        );
+        assert!(at(None, None, None).is_err());
+    }
+}

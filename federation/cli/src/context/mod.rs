@@ -346,22 +346,4 @@ mod tests {
         store(&path, "berlin", context("a:1")).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
-
-    #[test]
-    fn the_default_path_is_below_the_config_home() {
-        let at = |explicit: Option<&str>, config_home: Option<&str>, home: Option<&str>| {
-            federation_terminal::config::path(
-                explicit.map(Path::new),
-                config_home.map(Into::into),
-                home.map(Into::into),
-            )
-        };
-        assert_eq!(at(Some("x"), Some("/c"), Some("/h")).unwrap(), Path::new("x"));
-        assert_eq!(at(None, Some("/c"), None).unwrap(), Path::new("/c/spillway/config.toml"));
-        assert_eq!(
-            at(None, Some("c"), Some("/h")).unwrap().parent().unwrap(),
-            Path::new("/h/.config/spillway")
-        );
-        assert!(at(None, None, None).is_err());
-    }
 }
