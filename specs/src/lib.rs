@@ -14,7 +14,7 @@
 //!   checked again.
 //! * A tag or a number, once used, means the same for ever.
 //!
-//! Deliberately absent: what is agreed in a site (`federation-core`) and how bytes travel
+//! Deliberately absent: what is agreed in a site (`federation-state`) and how bytes travel
 //! (`fabric-core`).
 #![no_std]
 

@@ -14,8 +14,14 @@ const MINUTES_MAX: u32 = 40;
 const MUTANTS_MAX: usize = 60;
 const MUTANTS_PER_PROMISE_MAX: usize = 4;
 /// The crates on which nearly every part depends.
-const CORES: [&str; 5] =
-    ["specs", "fabric/core", "federation/core", "gpu-agent/core", "chaos/scenario"];
+const CORES: [&str; 6] = [
+    "specs",
+    "fabric/core",
+    "federation/state",
+    "federation/core",
+    "gpu-agent/core",
+    "chaos/scenario",
+];
 /// `.ci/run` runs the first, and Rust tests run the next three. The last needs Pyxis, which has no package.
 const SUITES_WITHOUT_PART: [&str; 5] = ["python", "sessions", "usage", "memory", "slurm-pyxis"];
 

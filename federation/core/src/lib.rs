@@ -92,7 +92,6 @@ pub use federation_state::rules::sso::{
     ID_TOKEN_AGE_MAX, MappedRights, SignInPlan, plan_sign_in, sso_provider, users_of,
 };
 pub use federation_state::rules::successors::inherit_from_parent;
-pub use federation_state::state::Sponsor;
 pub use federation_state::state::access::{
     AccessHead, ChainHash, EndpointKey, FIRST_ADMIN, FormerName, KeyHolder, KeyRecord, User,
 };
@@ -110,24 +109,7 @@ pub use federation_state::state::snapshot_chunk::{
 pub use federation_state::state::table::{Index, Table};
 pub use federation_state::state::uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 pub use federation_state::state::yielding::{ServiceRecord, YieldReason};
-pub use federation_state::state::{
-    AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, CredentialKey, DeletedGuest,
-    DrainNote, Gpu, GpuCondition, Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node,
-    NodeAllocation, Peer, PeerKeys, Permit, PermitKind, RegistryLogin, Reservation, SealedSecret,
-    Secret, State, StopReason, Token, TokenKind, VerifiedProof,
-};
-pub use federation_state::state::{
-    AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, StartupMeter,
-};
-pub use federation_state::state::{
-    FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
-    StoredPart,
-};
-pub use federation_state::state::{
-    FormerPeer, GoodputRecord, GuestTerms, Peering, Recall, RecallHold, RecallReason, Repair,
-    StartWait,
-};
-pub use federation_state::state::{LogKey, PushedSet};
+pub use federation_state::state::*;
 pub use leader::archive::Retention;
 pub use leader::class_capacity::capacity;
 pub use leader::placement::capacity_index::{

@@ -89,7 +89,7 @@ specs::message! {
         5 => at: Timestamp,
     }
 
-    /// Admits jobs that start after other jobs. Since [`ClusterVersion::WORKFLOWS`].
+    /// Admits jobs that start after other jobs.
     pub struct AdmitDependentJobs {
         1 => admit: AdmitJobs,
         /// One for each entry of `spec.after`.
@@ -116,15 +116,14 @@ specs::message! {
         2 => at: Timestamp,
     }
 
-    /// Sets the time limit of jobs, including running ones. Since [`ClusterVersion::ENDINGS`].
+    /// Sets the time limit of jobs, including running ones.
     pub struct SetTimeLimit {
         1 => jobs: Vec<JobId>,
         /// Zero for no limit.
         2 => time_limit: Millis,
     }
 
-    /// Cancels jobs, all at once; ended jobs stay as they are. Since
-    /// [`ClusterVersion::ENDINGS`].
+    /// Cancels jobs, all at once; ended jobs stay as they are.
     pub struct CancelJobs {
         1 => jobs: Vec<JobId>,
         2 => at: Timestamp,
@@ -166,8 +165,7 @@ specs::message! {
         3 => at: Timestamp,
     }
 
-    /// Reclaims the jobs of a suspected node whose `restart_after` is at most `silence`. Since
-    /// [`ClusterVersion::ENDINGS`].
+    /// Reclaims the jobs of a suspected node whose `restart_after` is at most `silence`.
     pub struct ReclaimJobs {
         1 => node: NodeId,
         2 => suspicion: Revision,
@@ -182,13 +180,13 @@ specs::message! {
         3 => note: Option<DrainNote>,
     }
 
-    /// Stops the jobs whose eviction from a node is due. Since [`ClusterVersion::ENDINGS`].
+    /// Stops the jobs whose eviction from a node is due.
     pub struct EvictJobs {
         1 => node: NodeId,
         2 => at: Timestamp,
     }
 
-    /// Removes a node from the site permanently. Since [`ClusterVersion::ENDINGS`].
+    /// Removes a node from the site permanently.
     pub struct RemoveNode {
         1 => node: NodeId,
         /// The suspicion under which the node's attempts have certainly ended; they are given up.
@@ -197,15 +195,13 @@ specs::message! {
         3 => at: Timestamp,
     }
 
-    /// Changes the site's terms and lend rules. Since [`ClusterVersion::ENDINGS`], like the next
-    /// command.
+    /// Changes the site's terms and lend rules.
     pub struct SetSite {
         1 => terms: TermsChange,
         2 => lend: Option<LendRules>,
     }
 
-    /// Reclaims all allocations of a suspected node whose machine is off. Since
-    /// [`ClusterVersion::ENDINGS`].
+    /// Reclaims all allocations of a suspected node whose machine is off.
     pub struct FenceNode {
         1 => node: NodeId,
         2 => suspicion: Revision,
@@ -218,7 +214,7 @@ specs::message! {
         1 => changed: Revision,
     }
 
-    /// Records whether a node can accept new attempts. Since [`ClusterVersion::ENDINGS`].
+    /// Records whether a node can accept new attempts.
     pub struct MarkNode {
         1 => node: NodeId,
         /// The incarnation of the agent that reported it.
@@ -229,7 +225,7 @@ specs::message! {
         4 => at: Option<Timestamp>,
     }
 
-    /// Records the job features that a node supports. Since [`ClusterVersion::FEATURES`].
+    /// Records the job features that a node supports.
     pub struct RecordFeatures {
         1 => node: NodeId,
         /// The incarnation of its agent that reported them.
@@ -238,7 +234,7 @@ specs::message! {
         3 => features: Vec<u32>,
     }
 
-    /// Queues nodes for a reboot. Since [`ClusterVersion::WORKFLOWS`], like the next five commands.
+    /// Queues nodes for a reboot.
     pub struct RequestReboots {
         1 => request: NodeReboot,
         2 => by: String,
@@ -327,7 +323,6 @@ specs::message! {
     }
 
     /// Preempts running jobs for a queued one: all victims, or none if a precondition has changed.
-    /// Since [`ClusterVersion::PREEMPTION`].
     pub struct PreemptJobs {
         /// The queued job.
         1 => job: JobId,
@@ -341,7 +336,7 @@ specs::message! {
         6 => at: Timestamp,
     }
 
-    /// Stops the loans of jobs that resume at any site. Since [`ClusterVersion::USERS`].
+    /// Stops the loans of jobs that resume at any site.
     pub struct CallBackJobs {
         /// The home has room for these.
         1 => returning: Vec<AttemptKey>,
@@ -390,8 +385,7 @@ specs::message! {
         5 => before: Incarnation,
     }
 
-    /// Issues a token that enrols many nodes. Since [`ClusterVersion::ENDINGS`], like the next two
-    /// commands.
+    /// Issues a token that enrols many nodes.
     pub struct IssueNodesToken {
         1 => token: TokenId,
         2 => key: Blob,
@@ -432,8 +426,7 @@ specs::message! {
         1 => id: ControllerId,
     }
 
-    /// Sets the addresses of a controller: `host:port`, separated by commas. Since
-    /// [`ClusterVersion::ENDINGS`], like the next command.
+    /// Sets the addresses of a controller: `host:port`, separated by commas.
     pub struct MoveController {
         1 => id: ControllerId,
         2 => address: String,
@@ -452,8 +445,7 @@ specs::message! {
         1 => restored: Revision,
     }
 
-    /// Begins a new era and a recovery, because the only controller was rolled back. Since
-    /// [`ClusterVersion::USERS`].
+    /// Begins a new era and a recovery, because the only controller was rolled back.
     pub struct RecoverFromRollback {
         /// A revision of the era that ends.
         1 => noticed_in: Revision,
@@ -481,8 +473,7 @@ specs::message! {
         3 => gpus: Vec<GpuIndex>,
     }
 
-    /// Reclaims granted GPUs that have no guest, without the consent of their home. Since
-    /// [`ClusterVersion::ENDINGS`].
+    /// Reclaims granted GPUs that have no guest, without the consent of their home.
     pub struct ReclaimGpus {
         1 => parts: Vec<GrantPart>,
     }
@@ -493,7 +484,7 @@ specs::message! {
     }
 
     /// At the home: withdraws loans that were never sent to the host, and cannot be sent while it
-    /// is suspected. Since [`ClusterVersion::ENDINGS`].
+    /// is suspected.
     pub struct WithdrawLoans {
         1 => peer: SiteId,
         2 => suspicion: Revision,
@@ -513,8 +504,7 @@ specs::message! {
         10 => shows: bool,
     }
 
-    /// At the home: records verified proofs of a host's GPUs. Since
-    /// [`ClusterVersion::PEER_PROOFS`].
+    /// At the home: records verified proofs of a host's GPUs.
     pub struct RecordProofs {
         1 => peer: SiteId,
         2 => proofs: Vec<VerifiedProof>,
@@ -596,7 +586,7 @@ specs::message! {
         1 => account: AccountId,
     }
 
-    /// Sets the priorities that the jobs of an account may have. Since [`ClusterVersion::ENDINGS`].
+    /// Sets the priorities that the jobs of an account may have.
     pub struct SetPriorities {
         1 => account: AccountId,
         /// None leaves it as it is.
@@ -605,15 +595,14 @@ specs::message! {
         3 => default: Option<u32>,
     }
 
-    /// Limits the CPUs of an account's jobs without GPUs. Since [`ClusterVersion::ISOLATION`].
+    /// Limits the CPUs of an account's jobs without GPUs.
     pub struct SetCpuQuota {
         1 => account: AccountId,
         /// None removes the limit.
         2 => max: Option<u32>,
     }
 
-    /// Sets the site's trust policy for GPUs. Since [`ClusterVersion::HEALTH`], like the next two
-    /// commands.
+    /// Sets the site's trust policy for GPUs.
     pub struct SetTrust {
         1 => trust: Trust,
     }
@@ -646,8 +635,7 @@ specs::message! {
         3 => judged: bool,
     }
 
-    /// Requests burn-ins of a node's GPUs before anything runs on them again. Since
-    /// [`ClusterVersion::BURN_INS`], like the next three commands.
+    /// Requests burn-ins of a node's GPUs before anything runs on them again.
     pub struct RequestBurnIns {
         1 => node: NodeId,
         2 => gpus: Vec<GpuIndex>,
@@ -688,8 +676,7 @@ specs::message! {
         3 => why: Option<String>,
     }
 
-    /// Sets the costs of running here. Since [`ClusterVersion::SITES`], like the next four
-    /// commands.
+    /// Sets the costs of running here.
     pub struct SetCosts {
         1 => request: SetCostsRequest,
         2 => at: Timestamp,
@@ -718,8 +705,7 @@ specs::message! {
         2 => link: Option<Link>,
     }
 
-    /// Reserves nodes for an account for a period. Repeated, it changes nothing. Since
-    /// [`ClusterVersion::DEMANDS`], like the next command.
+    /// Reserves nodes for an account for a period. Repeated, it changes nothing.
     pub struct CreateReservation {
         1 => name: ReservationName,
         2 => account: AccountId,

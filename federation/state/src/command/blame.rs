@@ -1,4 +1,4 @@
-//! Commands that record why an attempt fails. Since `ClusterVersion::REPAIRS`.
+//! Commands that record why an attempt fails.
 
 use specs::id::{LeaseId, NodeId};
 use specs::unit::{Millis, Timestamp};
@@ -13,7 +13,7 @@ specs::message! {
         1220 => at: Option<Timestamp>,
     }
 
-    /// Ages and compares the failures of all nodes. Since `ClusterVersion::ELASTIC`.
+    /// Ages and compares the failures of all nodes.
     pub struct ReviewFailures {
         1 => at: Timestamp,
     }

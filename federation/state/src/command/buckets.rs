@@ -1,4 +1,4 @@
-//! Commands for imports and exports. Since `ClusterVersion::DATA`.
+//! Commands for imports and exports.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -24,7 +24,7 @@ specs::message! {
         1 => requests: Vec<RequestSpec>,
     }
 
-    /// Ends the jobs that still wait for these attempts. Since site version 27.
+    /// Ends the jobs that still wait for these attempts.
     pub struct RefuseJobs {
         1 => jobs: Vec<RefusedJob>,
         2 => at: Timestamp,
@@ -74,8 +74,7 @@ specs::message! {
         3 => is_final: bool,
     }
 
-    /// Frees the room of a closed request that still awaits its lease or its files. Since site
-    /// version 27.
+    /// Frees the room of a closed request that still awaits its lease or its files.
     pub struct EndAllocation {
         1 => request: NodeRequestId,
     }

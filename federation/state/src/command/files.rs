@@ -1,4 +1,4 @@
-//! Commands for stores and the files of jobs. Since `ClusterVersion::FILES`.
+//! Commands for stores and the files of jobs.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -71,8 +71,7 @@ specs::message! {
         3 => as_of: Revision,
     }
 
-    /// Removes a store's copies of those folders that one of `keepers` has too. Since
-    /// `ClusterVersion::COPIES`.
+    /// Removes a store's copies of those folders that one of `keepers` has too.
     pub struct DropCopies {
         1 => store: StoreId,
         2 => folders: Vec<FolderId>,
@@ -103,7 +102,7 @@ specs::message! {
         2 => at: Timestamp,
     }
 
-    /// Deletes the recovered results of a job. Since `ClusterVersion::COPIES`.
+    /// Deletes the recovered results of a job.
     pub struct DeleteRecovered {
         1 => job: JobId,
     }

@@ -1,4 +1,4 @@
-//! Commands for container images. Since `ClusterVersion::IMAGES`.
+//! Commands for container images.
 
 use specs::id::{Incarnation, LeaseId, NodeId};
 use specs::wire::image::ResolvedImage;

@@ -1,4 +1,4 @@
-//! Commands for the isolation of jobs. Since `ClusterVersion::ISOLATION`.
+//! Commands for the isolation of jobs.
 
 use specs::id::{Incarnation, NodeId};
 use specs::isolation::NodeIsolation;

@@ -1,4 +1,4 @@
-//! Commands for the data sets that users push. Since `ClusterVersion::DATA`.
+//! Commands for the data sets that users push.
 
 use specs::unit::Timestamp;
 use specs::wire::client::DataPush;

@@ -1,4 +1,4 @@
-//! Commands that follow a change of a site's key. Since `ClusterVersion::KEY_ROTATION`.
+//! Commands that follow a change of a site's key.
 
 use specs::codec::Blob;
 use specs::id::SiteId;

@@ -1,4 +1,4 @@
-//! The commands that restart a job. Since `ClusterVersion::REPAIRS`.
+//! The commands that restart a job.
 
 use alloc::vec::Vec;
 
@@ -13,7 +13,6 @@ specs::message! {
     }
 
     /// Stops exactly this attempt of an elastic job, so that a larger one follows at the same site.
-    /// Since `ClusterVersion::ELASTIC`.
     pub struct GrowJob {
         1 => job: JobId,
         2 => epoch: Epoch,
@@ -22,8 +21,7 @@ specs::message! {
         4 => at: Timestamp,
     }
 
-    /// Stops exactly this attempt, and queues the job again however the attempt ends. Since
-    /// `ClusterVersion::SLURM_COMMANDS`.
+    /// Stops exactly this attempt, and queues the job again however the attempt ends.
     pub struct RequeueJob {
         1 => job: JobId,
         2 => epoch: Epoch,

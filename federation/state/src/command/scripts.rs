@@ -1,4 +1,4 @@
-//! The commands behind `scancel --signal` and `scontrol hold`. Since `ClusterVersion::SLURM_COMMANDS`.
+//! The commands behind `scancel --signal` and `scontrol hold`.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! Commands for secrets. Since `ClusterVersion::TENANT_SEPARATION`.
+//! Commands for secrets.
 
 use specs::wire::secret::SecretSharing;
 

@@ -1,4 +1,4 @@
-//! The commands for usage records and budgets. Since `ClusterVersion::USAGE`.
+//! The commands for usage records and budgets.
 
 use alloc::vec::Vec;
 
@@ -19,7 +19,7 @@ specs::message! {
         1 => at: Timestamp,
     }
 
-    /// Counts the unused GPUs of all reservations. Since `ClusterVersion::BILLING`.
+    /// Counts the unused GPUs of all reservations.
     pub struct CountReservations {
         1 => at: Timestamp,
     }
@@ -47,7 +47,6 @@ specs::message! {
         3 => at: Timestamp,
     }
 
-    /// Since `ClusterVersion::BILLING`.
     pub struct CloseMonths {
         1 => peer: SiteId,
         2 => close: MonthClose,
@@ -55,7 +54,7 @@ specs::message! {
         3 => countersigned_at: Option<Timestamp>,
     }
 
-    /// Stores what a restored site has fetched from a peer. Since `ClusterVersion::COPIES`.
+    /// Stores what a restored site has fetched from a peer.
     pub struct RecoverUsage {
         1 => peer: SiteId,
         /// The step of the gap to which it applies.
@@ -68,7 +67,6 @@ specs::message! {
         6 => at: Timestamp,
     }
 
-    /// Since `ClusterVersion::BILLING`, like the next command.
     pub struct SetPrices {
         1 => prices: Vec<TenantPrice>,
     }
@@ -85,8 +83,7 @@ specs::message! {
         3 => at: Timestamp,
     }
 
-    /// Sets or clears the mark of a hard budget. Setting it stops the account's jobs. Since
-    /// `ClusterVersion::BILLING`.
+    /// Sets or clears the mark of a hard budget. Setting it stops the account's jobs.
     pub struct MarkBudget {
         1 => account: AccountId,
         /// The terms that the leader has reviewed, and the mark.
