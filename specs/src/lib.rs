@@ -30,7 +30,6 @@ pub mod id;
 pub mod isolation;
 pub mod job;
 pub mod jobfile;
-pub mod node_names;
 pub mod quota;
 pub mod random;
 pub mod released;
@@ -42,3 +41,5 @@ pub mod unit;
 pub mod usage;
 pub mod version;
 pub mod wire;
+
+pub use job::host_list::node_names;

@@ -33,7 +33,7 @@ fn every_metric_is_described() {
         "gpu-agent/daemon/src/metrics.rs",
         "gpu-agent/gpu/src/metrics.rs",
         "gpu-agent/gpu/src/metrics/exporter.rs",
-        "gpu-agent/attempts/src/input_metrics.rs",
+        "gpu-agent/attempts/src/cache/input_metrics.rs",
         "gpu-agent/daemon/src/metrics/node_health.rs",
     ];
     let defined: BTreeSet<String> =

@@ -49,7 +49,7 @@ use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, LogStream, 
 use specs::wire::failure::GpuFault;
 
 use crate::protocol::{Assignment, ExitRecord};
-use crate::{directory_tree, socket_file};
+use crate::system::{directory_tree, socket_file};
 
 /// The most attempts whose output is cache after the controllers have their outcome.
 const RETAINED_MAX: usize = 1_000;
@@ -251,7 +251,7 @@ impl Attempts {
 
     /// Deletes all files of an attempt.
     pub(crate) fn remove(&self, lease: LeaseId) -> io::Result<()> {
-        super::secrets::remove_unisolated(&self.path(lease))?;
+        crate::task::secrets::remove_unisolated(&self.path(lease))?;
         directory_tree::remove(&self.path(lease))
     }
 

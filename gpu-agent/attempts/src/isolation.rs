@@ -28,6 +28,7 @@ mod limits;
 mod mount_calls;
 pub(crate) mod mount_table;
 mod mounts;
+pub mod namespace;
 pub mod network;
 pub(crate) mod sandbox;
 mod seccomp;

@@ -47,9 +47,9 @@ use specs::wire::parts::{PENDING_MAX, PendingFiles, StoreAddress};
 use specs::wire::prefetch::{CacheReport, LargeInput};
 use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::directory_tree;
+use crate::cache::input_cache::{InputCache, InputCacheSetup};
 use crate::files::Attempts;
-use crate::input_cache::{InputCache, InputCacheSetup};
+use crate::system::directory_tree;
 use cache::FileCache;
 use collector::{Collector, CollectorOrders};
 use download::Download;

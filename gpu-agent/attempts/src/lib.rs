@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   agent ─▶ supervisors ═socket═▶ supervisor ─▶ isolation ─▶ tasks
-//!     └────▶ job_files, caches         └─▶ remote_shell, slurm, session
+//!     └────▶ job_files, cache          └─▶ remote_shell, slurm, session
 //! ```
 //!
 //! # Invariants
@@ -11,43 +11,18 @@
 //!
 //! Deliberately absent: reports and orders, which the daemon exchanges with the controllers.
 
-pub mod account_cache;
-pub mod activity;
-pub mod adopt;
-mod cache_sweeper;
-pub(crate) mod checkpoints;
-pub mod cleanup;
-pub(crate) mod descriptors;
-pub mod directory_tree;
-pub mod exceeded_limit;
+pub mod cache;
 pub mod files;
 pub mod image;
-pub mod input_cache;
-pub mod input_metrics;
 pub mod isolation;
-pub mod job_calls;
 pub mod job_files;
-pub(crate) mod mount_wait;
-pub(crate) mod mpi_job;
-pub mod namespace;
+pub mod kubernetes;
+pub mod lifecycle;
 pub mod output;
-pub(crate) mod own_program;
-pub mod pod_hosts;
-pub mod pod_objects;
-pub mod pod_options;
-pub mod probe;
-pub(crate) mod program;
 pub mod protocol;
-pub(crate) mod refusal;
 pub mod remote_shell;
-pub(crate) mod secrets;
 pub mod session;
-pub(crate) mod session_children;
-pub(crate) mod setup_marker;
 pub mod slurm;
-mod socket_file;
 pub mod supervisor;
-pub mod supervisors;
-pub mod task_commands;
-pub(crate) mod task_context;
-pub mod unreported_ends;
+pub mod system;
+pub mod task;

@@ -4,6 +4,7 @@
 pub mod cluster_tasks;
 pub(crate) mod command_files;
 pub(crate) mod container_session;
+pub mod job_calls;
 pub(crate) mod site_commands;
 pub(crate) mod srun;
 pub(crate) mod step_processes;

@@ -31,15 +31,15 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{Cause, Outcome};
 use specs::wire::image::ImageStatus;
 
-use crate::checkpoints::saved_at;
 use crate::files::{self, Attempts};
 use crate::isolation::network::job_network::JobNetwork;
 use crate::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::isolation::spare::{SPARE_SPAN, SandboxKind, SpareSandbox};
 use crate::isolation::user::JobUser;
 use crate::isolation::user_cache::UserCache;
+use crate::lifecycle::checkpoints::saved_at;
+use crate::lifecycle::refusal::Refusal;
 use crate::protocol::{Assignment, Attendance, ExitRecord, Notice, Started, SupervisorOrders};
-use crate::refusal::Refusal;
 
 mod attempt_state;
 mod disk_full;
@@ -592,7 +592,7 @@ impl Supervisor {
         // No cgroup is left when the end is reported.
         self.user = self.sandbox.take().map(|sandbox| sandbox.user().clone());
         // The agent tries again, and reports a failure.
-        let _ = super::secrets::remove_unisolated(&attempts.path(lease));
+        let _ = crate::task::secrets::remove_unisolated(&attempts.path(lease));
         for note in notes {
             // The outcome has the same information.
             let _ = note.write(attempts, lease);

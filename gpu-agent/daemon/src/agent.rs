@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use fabric_daemon::systemd;
 use fabric_quic::env::Env;
-use gpu_agent_attempts::account_cache::sweeper::CacheSweeper;
-use gpu_agent_attempts::exceeded_limit::name_memory_kill;
+use gpu_agent_attempts::cache::account_cache::sweeper::CacheSweeper;
 use gpu_agent_attempts::job_files::FileOrdersOfNode;
-use gpu_agent_attempts::probe::ProbeUse;
+use gpu_agent_attempts::kubernetes::{pod_objects, pod_options};
+use gpu_agent_attempts::lifecycle::exceeded_limit::name_memory_kill;
+use gpu_agent_attempts::lifecycle::probe::ProbeUse;
+use gpu_agent_attempts::lifecycle::supervisors::AttemptProgress;
 use gpu_agent_attempts::protocol::{Assignment, SupervisorOrders};
-use gpu_agent_attempts::supervisors::AttemptProgress;
-use gpu_agent_attempts::{pod_objects, pod_options};
 use gpu_agent_core::{Action, KnownAttempt, ProbeTarget, Runner};
 use gpu_agent_gpu::health::{GpuHealthTask, HealthUpdate};
 use gpu_agent_gpu::inventory;

@@ -8,10 +8,10 @@ use std::thread;
 use std::time::Duration;
 
 use fabric_quic::env::Env;
-use gpu_agent_attempts::cleanup::remove_cgroups;
 use gpu_agent_attempts::files::Attempts;
 use gpu_agent_attempts::isolation::network::forwarding::restore_forwarding;
 use gpu_agent_attempts::job_files::LEAVE_SPAN;
+use gpu_agent_attempts::lifecycle::cleanup::remove_cgroups;
 use gpu_agent_attempts::protocol::{
     Attendance, End, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
 };

@@ -11,7 +11,7 @@
 //! * One task drives the `Runner` of `gpu-agent-core`, which makes all decisions. The other parts
 //!   pass events to it and carry out its actions.
 //! * An attempt outlives its agent until its deadline, and the agent's next process adopts it
-//!   (`gpu_agent_attempts::adopt`). So nothing that no controller can stop runs for longer than a lease.
+//!   (`gpu_agent_attempts::lifecycle::adopt`). So nothing that no controller can stop runs for longer than a lease.
 //! * Before its first report, an agent has killed all other processes that an earlier one left.
 //! * The clock, randomness, sockets and tasks come from [`fabric_quic::env::Env`], and supervisors
 //!   from a [`Launcher`].
@@ -35,15 +35,15 @@ mod output;
 mod start;
 
 pub use check_command::{CheckReport, check_machine};
-pub use gpu_agent_attempts::input_cache::options::InputCacheOptions;
+pub use gpu_agent_attempts::cache::input_cache::options::InputCacheOptions;
 pub use gpu_agent_attempts::isolation::container::host::ContainerOptions;
 pub use gpu_agent_attempts::isolation::container::job_mounts::AllowedMount;
-pub use gpu_agent_attempts::namespace::settle;
+pub use gpu_agent_attempts::isolation::namespace::settle;
+pub use gpu_agent_attempts::lifecycle::supervisors::{Launcher, SelfLauncher};
 pub use gpu_agent_attempts::protocol;
 pub use gpu_agent_attempts::session::loopback::send_listeners;
 pub use gpu_agent_attempts::session::sftp::serve_sftp;
 pub use gpu_agent_attempts::supervisor::supervise;
-pub use gpu_agent_attempts::supervisors::{Launcher, SelfLauncher};
 pub use gpu_agent_gpu::acceptance;
 pub use gpu_agent_gpu::burn_in;
 pub use gpu_agent_gpu::health::HealthOptions;
@@ -64,5 +64,5 @@ pub use start::{AgentEnd, AgentOptions, Departure, check, is_enrolled, run};
 /// The commands that this program acts as inside a job.
 pub mod remote_shell {
     pub use gpu_agent_attempts::remote_shell::{FAILURE, PROGRAM};
-    pub use gpu_agent_attempts::task_commands::{program_name, run};
+    pub use gpu_agent_attempts::task::task_commands::{program_name, run};
 }

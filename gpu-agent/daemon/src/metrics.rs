@@ -10,7 +10,7 @@ use std::time::Duration;
 use fabric_daemon::collection_gauge::CollectionGauge;
 use fabric_daemon::metrics_port;
 use fabric_quic::env::Env;
-use gpu_agent_attempts::input_metrics::InputMetrics;
+use gpu_agent_attempts::cache::input_metrics::InputMetrics;
 use gpu_agent_gpu::inventory::Gpus;
 use gpu_agent_gpu::metrics::GpuMetrics;
 use gpu_agent_machine::credentials::SharedCredentials;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use fabric_quic::token::Token;
-use gpu_agent_attempts::input_cache::options::InputCacheOptions;
+use gpu_agent_attempts::cache::input_cache::options::InputCacheOptions;
 use gpu_agent_attempts::protocol::AllocationPlan;
 use gpu_agent_gpu::inventory::{self, Gpus};
 use gpu_agent_machine::data_dir::config::Declared;

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use fabric_quic::env::Env;
-use gpu_agent_attempts::directory_tree;
+use gpu_agent_attempts::system::directory_tree;
 use gpu_agent_machine::data_dir::agent_lifetime;
 use gpu_agent_machine::error;
 use rustix::process::geteuid;

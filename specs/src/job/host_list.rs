@@ -1,7 +1,10 @@
 //! Addresses of a gang's nodes, in the order of their ranks, with runs of numbered names written as one:
 //! `dgx[0001-1250]`, `10.0.3.[17-32]`. A launch carries the list to every node of the gang, so that the length of the list
 //! counts once for each node.
+//!
+//! The patterns of [`node_names`] and the lists of [`slurm`] have the same ranges.
 
+pub mod node_names;
 pub mod slurm;
 
 use alloc::format;
@@ -12,7 +15,7 @@ use crate::job::NODES_MAX;
 
 /// An inclusive range of numbers between the brackets of a list, such as `01-16` or `7`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct NumberRange {
+struct NumberRange {
     first: u32,
     last: u32,
     /// Shorter numbers are filled with leading zeros.
@@ -33,7 +36,7 @@ impl NumberRange {
     }
 
     /// Also refuses `01-128`, which Slurm accepts.
-    pub(crate) fn parse_strictly(text: &str) -> Result<Self, &'static str> {
+    fn parse_strictly(text: &str) -> Result<Self, &'static str> {
         let range = Self::parse(text)?;
         let is_padded = range.digits > 1 && text.starts_with('0');
         if is_padded && text.rsplit('-').next().is_some_and(|last| last.len() != range.digits) {
@@ -45,15 +48,15 @@ impl NumberRange {
         Ok(range)
     }
 
-    pub(crate) fn count(self) -> u32 {
+    fn count(self) -> u32 {
         (self.last - self.first).saturating_add(1)
     }
 
-    pub(crate) fn texts(self) -> impl Iterator<Item = String> {
+    fn texts(self) -> impl Iterator<Item = String> {
         (self.first..=self.last).map(move |number| self.text(number))
     }
 
-    pub(crate) fn has(self, digits: &str) -> bool {
+    fn has(self, digits: &str) -> bool {
         digits
             .parse()
             .is_ok_and(|it| (self.first..=self.last).contains(&it) && self.text(it) == digits)

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 use specs::wire::image::RegistryCredential;
 
-use crate::program::{self, RunningProgram};
+use crate::system::program::{self, RunningProgram};
 
 /// The agent's variables that Podman gets. All others are removed, so that no job uses the logins
 /// of root.

@@ -22,12 +22,12 @@ use super::podman::RegistryAuth;
 use super::store::{HeldImage, ImageStore, NameRecord, PullSlot};
 use super::stores::ImageStores;
 use super::{probe_image, pull_failure};
-use crate::directory_tree::DiskUsage;
 use crate::files::Attempts;
 use crate::isolation::user::JobUser;
-use crate::program::ProgramOutput;
+use crate::lifecycle::refusal::Refusal;
 use crate::protocol::Assignment;
-use crate::refusal::Refusal;
+use crate::system::directory_tree::DiskUsage;
+use crate::system::program::ProgramOutput;
 
 /// The pause between two tries to get the right to pull.
 const SLOT_PAUSE: Duration = Duration::from_millis(20);

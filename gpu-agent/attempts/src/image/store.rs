@@ -27,7 +27,7 @@ use specs::unit::Timestamp;
 
 use super::podman::Podman;
 pub(crate) use super::podman::StoredImage;
-use crate::directory_tree;
+use crate::system::directory_tree;
 
 /// Podman limits the path of its run directory to 50 bytes.
 const RUN_DIRECTORY: &str = "/run/spillway-images";

@@ -13,8 +13,8 @@ use specs::wire::agent::{Cause, Outcome};
 use super::devices::GPU_MAJOR;
 use super::hierarchies::{CPU, DEVICES, MEMORY, PIDS};
 use super::mount_calls::bind_read_only;
-use crate::exceeded_limit::exceeded;
 use crate::files::CGROUPS;
+use crate::lifecycle::exceeded_limit::exceeded;
 use crate::protocol::{AttemptLimits, CgroupParent, IsolationPlan};
 
 const CPU_PERIOD_MICROS: u64 = 100_000;

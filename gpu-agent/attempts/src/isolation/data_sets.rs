@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use fabric_files::directory::Directory;
 
 use super::mount_calls::{PathHandle, bind, make_read_only};
-use crate::input_cache::directory::{EntryDirectory, HeldEntry};
+use crate::cache::input_cache::directory::{EntryDirectory, HeldEntry};
 use crate::protocol::DataSetPlan;
 
 /// The supervisor holds the entries itself, so that they stay while its agent is down.

@@ -24,12 +24,12 @@ use specs::unit::Millis;
 use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use super::limits::MILLION;
-use crate::account_cache::{AccountCaches, HeldCache};
-use crate::directory_tree::{DEPTH_MAX, DiskUsage};
-use crate::exceeded_limit::exceeded;
+use crate::cache::account_cache::{AccountCaches, HeldCache};
 use crate::files::Attempts;
+use crate::lifecycle::exceeded_limit::exceeded;
 use crate::output::disk_cleanup::{OUTPUT_BYTES_MIN, keep_tail, shorten_ended, stored_bytes};
 use crate::protocol::Assignment;
+use crate::system::directory_tree::{DEPTH_MAX, DiskUsage};
 
 const POLL_INTERVAL: Millis = Millis(250);
 /// The pause after a measurement is this many times its duration.

@@ -35,11 +35,11 @@ use super::mount_calls::{
 };
 use super::user::JobUser;
 use super::user_databases::{self, UserDatabases};
-use crate::account_cache::AccountCaches;
+use crate::cache::account_cache::AccountCaches;
 use crate::files::{self, Attempts};
 use crate::protocol::IsolationPlan;
-use crate::secrets;
 use crate::slurm::command_files;
+use crate::task::secrets;
 
 const TEMPORARY_DIRECTORIES: [[&str; 2]; 2] =
     [[files::PRIVATE_TMP, "/tmp"], [files::PRIVATE_VAR_TMP, "/var/tmp"]];

@@ -25,12 +25,12 @@ use super::network::job_network::{JobNetwork, SocketOwner};
 use super::spare::SpareSandbox;
 use super::user::JobUser;
 use super::user_cache::{ResolvedUser, UserCache};
-use crate::account_cache::{AccountCaches, HeldCache};
+use crate::cache::account_cache::{AccountCaches, HeldCache};
+use crate::cache::input_cache::directory::HeldEntry;
 use crate::files::{self, Attempts};
 use crate::image::store::HeldImage;
-use crate::input_cache::directory::HeldEntry;
+use crate::lifecycle::refusal::Refusal;
 use crate::protocol::{Assignment, IsolationPlan};
-use crate::refusal::Refusal;
 
 /// If the node runs out of memory, the kernel kills jobs without GPUs first and services last.
 const OOM_SCORE_WITH_GPUS: &str = "500";

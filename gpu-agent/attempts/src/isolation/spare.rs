@@ -13,9 +13,9 @@ use super::file_version::FileVersion;
 use super::mounts::{MountPlan, UnassignedMounts, source_versions};
 use super::sandbox::create_private_directories;
 use super::user::JobUser;
-use crate::directory_tree;
 use crate::files::{self, Attempts};
 use crate::protocol::{Assignment, AttemptLimits, CgroupParent};
+use crate::system::directory_tree;
 
 /// A spare sandbox that is not used within this time is removed.
 pub(crate) const SPARE_SPAN: Millis = Millis(1_000);

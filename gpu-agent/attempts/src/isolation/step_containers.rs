@@ -31,12 +31,12 @@ use super::container::step_view::ViewBuilder;
 use super::container::{Container, ContainerBuilder, CreatedContainer};
 use super::entry::SandboxEntry;
 use super::sandbox::Sandbox;
-use crate::directory_tree;
 use crate::files::Attempts;
 use crate::image::pull::ImagePull;
 use crate::image::store::{HeldImage, StoredImage};
 use crate::protocol::{Assignment, ContainerPlan};
-use crate::session_children::SessionChildren;
+use crate::system::directory_tree;
+use crate::task::session_children::SessionChildren;
 
 /// Most containers of an attempt on one node, and most steps in them.
 const CONTAINERS_MAX: usize = 64;

@@ -14,8 +14,8 @@ use super::file_version::FileVersion;
 use super::mount_calls::PathHandle;
 use super::user::JobUser;
 use super::user_databases::PASSWD;
-use crate::program::PATH_DEFAULT;
 use crate::protocol::IsolationPlan;
+use crate::system::program::PATH_DEFAULT;
 
 /// The cache is emptied after this time, and when `/etc/passwd` changes.
 const CACHE_SPAN: Millis = Millis(10_000);

@@ -27,9 +27,9 @@ use tokio::sync::Notify;
 
 use super::copy::copy_entry;
 use super::outbox::{Outbox, OutboxRecord};
-use crate::cache_sweeper::{self, CacheLimits, EntrySize};
-use crate::directory_tree::{self, DiskUsage};
+use crate::cache::cache_sweeper::{self, CacheLimits, EntrySize};
 use crate::files::{Attempts, leases_in};
+use crate::system::directory_tree::{self, DiskUsage};
 
 /// With the default terms, this covers a dead node's lease and the repair after it.
 const CACHED_SPAN: Millis = Millis(30 * 60_000);

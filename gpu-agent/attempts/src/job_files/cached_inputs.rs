@@ -12,8 +12,8 @@ use specs::wire::parts::InputFiles;
 
 use super::FileContext;
 use super::copy::copy_file;
-use crate::input_cache::{EntryState, HeldEntry};
-use crate::input_metrics::CacheLookup;
+use crate::cache::input_cache::{EntryState, HeldEntry};
+use crate::cache::input_metrics::CacheLookup;
 use crate::protocol::DataSetPlan;
 
 /// A smaller upload is not worth an entry.

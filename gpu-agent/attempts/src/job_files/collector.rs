@@ -22,8 +22,8 @@ use super::notebook_folder::{self, FolderSave, SavedState};
 use super::outbox::{NewPart, Outbox};
 use super::restored::RestoredFiles;
 use super::saved_folders::SavedFolders;
-use crate::directory_tree;
 use crate::protocol::ExitRecord;
+use crate::system::directory_tree;
 
 const POLL_INTERVAL: Millis = Millis(50);
 /// How long the file of a sharded checkpoint may be empty: a shell truncates it before it writes.

@@ -16,10 +16,10 @@ use rustix::thread::CapabilitySet;
 use specs::id::LeaseId;
 use specs::job::files::WORK_FOLDER;
 
-use crate::directory_tree;
 use crate::files::Attempts;
 use crate::isolation::user::JobUser;
-use crate::setup_marker::SetupMarker;
+use crate::lifecycle::setup_marker::SetupMarker;
+use crate::system::directory_tree;
 
 /// Most entries that a note names.
 const NAMED_MAX: usize = 4;

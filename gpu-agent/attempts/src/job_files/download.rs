@@ -26,11 +26,11 @@ use super::outbox::Outbox;
 use super::own_shard;
 use super::restored::{GangPosition, RestoredFiles};
 use super::{FileContext, retention};
-use crate::input_cache::make_read_only;
+use crate::cache::input_cache::make_read_only;
 use crate::isolation::user::JobUser;
-use crate::mount_wait::interruption;
+use crate::lifecycle::mount_wait::interruption;
+use crate::lifecycle::refusal::Refusal;
 use crate::protocol::{Assignment, SupervisorOrders};
-use crate::refusal::Refusal;
 
 /// How often a download checks whether its attempt has to end.
 const POLL_INTERVAL: Millis = Millis(50);

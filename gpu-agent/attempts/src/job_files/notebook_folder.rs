@@ -19,7 +19,7 @@ use specs::job::notebook::{NOTEBOOK_FOLDER, OUTSIDE_LINKS_FILE};
 
 use super::copy::{Copied, copy_entry, skipped_note};
 use super::restored::RestoredFiles;
-use crate::directory_tree::DEPTH_MAX;
+use crate::system::directory_tree::DEPTH_MAX;
 
 /// A file that changes during all passes is saved as the last one finds it.
 const PASSES_MAX: usize = 3;

@@ -38,9 +38,9 @@ use tokio::sync::Notify;
 
 use super::restored::RestoredFiles;
 use super::watcher::{CheckpointWatcher, WatchedPaths};
-use crate::directory_tree;
 use crate::files::{Attempts, leases_in};
 use crate::protocol::ExitRecord;
+use crate::system::directory_tree;
 
 const RECORD: &str = "record";
 const RESTORED: &str = "restored";

@@ -10,7 +10,7 @@ use specs::unit::{Instant, Millis};
 use specs::wire::prefetch::{CacheReport, FillStatus, InputKey, LISTED_INPUTS_MAX, LargeInput};
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::input_cache::{EntryState, InputCache};
+use crate::cache::input_cache::{EntryState, InputCache};
 
 /// A copy continues for this long without an order. A new leader or an attempt may take it over.
 const UNORDERED_SPAN: Millis = Millis(10_000);

@@ -24,7 +24,7 @@ use super::channel::{
     Variable,
 };
 use crate::files::Attempts;
-use crate::mpi_job::{COMMAND_FOLDER, SSH};
+use crate::kubernetes::mpi_job::{COMMAND_FOLDER, SSH};
 use crate::protocol::Inbox;
 
 /// The exit code for a failure of the remote shell itself, as with `ssh`.

@@ -25,10 +25,10 @@ use super::drain_barrier::DrainBarrier;
 use super::save_barrier::SaveBarrier;
 use super::session::{self, CommandContext};
 use crate::protocol::frame;
-use crate::session_children::SessionChildren;
 use crate::slurm::container_session;
 use crate::slurm::step_processes::StepProcesses;
 use crate::slurm::step_scheduler::StepScheduler;
+use crate::task::session_children::SessionChildren;
 
 /// The most connections that have not authenticated yet. A further one replaces the oldest.
 const UNAUTHENTICATED_MAX: usize = 64;

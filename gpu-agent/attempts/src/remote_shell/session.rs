@@ -23,11 +23,11 @@ use super::channel::{
     Variable,
 };
 use crate::isolation::step_containers::StepContainers;
-use crate::job_calls::JobCallRelay;
-use crate::mpi_job::ROLE_VARIABLE;
-use crate::session_children::SessionChildren;
+use crate::kubernetes::mpi_job::ROLE_VARIABLE;
+use crate::slurm::job_calls::JobCallRelay;
 use crate::slurm::step_processes::StepProcesses;
-use crate::task_context::TaskContext;
+use crate::task::session_children::SessionChildren;
+use crate::task::task_context::TaskContext;
 
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most output of each stream that is logged after the client has disconnected.

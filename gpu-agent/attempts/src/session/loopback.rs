@@ -9,7 +9,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::wire::client::Empty;
 use specs::wire::session::StreamFrame;
 
-use crate::descriptors::send;
+use crate::system::descriptors::send;
 
 /// A port that is free for IPv4 may be taken for IPv6.
 const FREE_PORT_TRIES: usize = 8;

@@ -12,9 +12,9 @@ use specs::wire::session::{StreamFrame, StreamRequest};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
-use crate::descriptors::receive;
 use crate::files::Attempts;
 use crate::protocol::{Inbox, frame};
+use crate::system::descriptors::receive;
 
 const SUPERVISOR: &str = "the job's supervisor";
 

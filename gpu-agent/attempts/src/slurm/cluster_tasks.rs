@@ -7,8 +7,9 @@ use std::ffi::OsString;
 use gpu_agent_machine::process_table::{self, Marks, Process};
 
 use crate::files::Attempts;
+use crate::isolation::namespace;
 use crate::protocol::Assignment;
-use crate::{namespace, program};
+use crate::system::program;
 
 /// The variable with the path of the cluster's `srun`.
 pub(crate) const SRUN_VARIABLE: &str = "SPILLWAY_SLURM_SRUN";

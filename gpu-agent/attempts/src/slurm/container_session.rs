@@ -15,7 +15,6 @@ use std::time::Duration;
 use specs::job::setup::CACHE_FOLDER;
 
 use crate::isolation::step_containers::{ContainerRequest, StepContainer, StepContainers};
-use crate::program::PATH_DEFAULT;
 use crate::remote_shell::PATH_VARIABLE;
 use crate::remote_shell::channel::{
     Channel, Chunk, CommandExit, ContainerTask, Heartbeat, Packet, PacketSender, Variable,
@@ -24,7 +23,8 @@ use crate::remote_shell::session::{
     self, CommandContext, HEARTBEAT_INTERVAL, SessionChild, SessionKind,
 };
 use crate::slurm::command_files;
-use crate::task_context::{NOT_EXECUTABLE, NOT_FOUND};
+use crate::system::program::PATH_DEFAULT;
+use crate::task::task_context::{NOT_EXECUTABLE, NOT_FOUND};
 
 /// The interval at which an idle connection checks for the attempt's end.
 const END_INTERVAL: Duration = Duration::from_millis(100);

@@ -17,10 +17,10 @@ use specs::unit::Millis;
 use specs::wire::job_call::JobCall;
 use specs::wire::method::Method;
 
-use crate::job_calls::exchange;
 use crate::protocol::Inbox;
 use crate::remote_shell::channel::GangAccess;
 use crate::remote_shell::client::connect_to_supervisor;
+use crate::slurm::job_calls::exchange;
 
 /// How long a call is repeated while the agent or the leader is unavailable.
 const RETRY_SPAN: Millis = Millis(120_000);

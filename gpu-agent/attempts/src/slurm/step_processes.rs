@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use rustix::process::{Pid, Signal};
 
 use crate::remote_shell::channel::{CommandExit, Heartbeat, Packet, PacketSender};
-use crate::session_children::SessionChildren;
+use crate::task::session_children::SessionChildren;
 
 /// The variable with the id of the step that a process belongs to.
 pub(super) const STEP_MARK: &str = "SPILLWAY_STEP";

@@ -17,7 +17,7 @@ use crate::remote_shell::channel::{
     Channel, Chunk, CommandExit, GangAccess, Heartbeat, Packet, PacketSender, StepNumber,
 };
 use crate::remote_shell::client::Target;
-use crate::session_children::SessionChildren;
+use crate::task::session_children::SessionChildren;
 
 /// The most steps that wait with a connection and a thread. Further ones poll.
 const WAITING_MAX: usize = 128;

@@ -9,8 +9,8 @@ use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, Outcome};
 
 use super::signal_order::GracePeriod;
+use crate::lifecycle::refusal::Refusal;
 use crate::protocol::{AllocationPlan, End, SupervisorOrders};
-use crate::refusal::Refusal;
 
 /// On a temporary node, an exit counts as an eviction if SIGTERM follows within this span. A cluster
 /// signals all processes, in any order.

@@ -24,18 +24,19 @@ use super::home_cache;
 use super::launcher_files::LauncherFiles;
 use super::prolog_variables;
 use super::slurm_variables::PlacedScript;
-use crate::account_cache::{CACHE_VARIABLE, HeldCache};
-use crate::activity::PROGRESS_VARIABLE;
+use crate::cache::account_cache::{CACHE_VARIABLE, HeldCache};
 use crate::files::Attempts;
 use crate::isolation::container::Container;
 use crate::isolation::network::routing::JOB_INTERFACE;
 use crate::isolation::sandbox::Sandbox;
-use crate::pod_options::is_for_tasks;
-use crate::program::PATH_DEFAULT;
+use crate::kubernetes::pod_options::is_for_tasks;
+use crate::lifecycle::activity::PROGRESS_VARIABLE;
+use crate::lifecycle::checkpoints;
 use crate::protocol::Assignment;
 use crate::remote_shell;
 use crate::slurm::{cluster_tasks, command_files};
-use crate::{checkpoints, secrets};
+use crate::system::program::PATH_DEFAULT;
+use crate::task::secrets;
 
 /// Variables that tasks inherit from the agent's environment.
 const INHERITED: &[&str] =

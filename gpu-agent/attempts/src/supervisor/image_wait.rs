@@ -13,8 +13,8 @@ use super::{Supervisor, TICK, TICK_REST, pause};
 use crate::files::Attempts;
 use crate::image::pull::ImagePull;
 use crate::image::store::HeldImage;
+use crate::lifecycle::refusal::Refusal;
 use crate::protocol::Notice;
-use crate::refusal::Refusal;
 
 /// How long a cancelled pull may take to kill Podman.
 const CANCEL_SPAN: Millis = Millis(1_000);

@@ -10,8 +10,8 @@ use specs::shell::single_quoted;
 use specs::wire::agent::Cause;
 
 use super::environment::Environment;
-use crate::mpi_job::{MpiJob, PREPARE_WORKERS};
-use crate::refusal::Refusal;
+use crate::kubernetes::mpi_job::{MpiJob, PREPARE_WORKERS};
+use crate::lifecycle::refusal::Refusal;
 
 /// `worker_setup` has its references expanded. It may contain secrets, so it goes into no file.
 pub(super) fn complete(

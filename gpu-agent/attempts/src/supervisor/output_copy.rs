@@ -26,9 +26,9 @@ use specs::wire::agent::{Cause, LogStream};
 use crate::files::Attempts;
 use crate::isolation::sandbox::Sandbox;
 use crate::isolation::user::JobUser;
+use crate::lifecycle::refusal::Refusal;
 use crate::output::disk_cleanup::next_data;
 use crate::protocol::Assignment;
-use crate::refusal::Refusal;
 
 /// How long the copy of the output to a file may stall while something waits for it.
 pub(super) const COPY_STALL_MAX: Millis = Millis(30_000);

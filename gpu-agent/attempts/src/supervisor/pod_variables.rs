@@ -15,10 +15,10 @@ use specs::jobfile::ENV_RESERVED;
 use specs::wire::agent::Cause;
 
 use super::environment::Environment;
-use crate::pod_hosts::{PodHosts, pod_index};
-use crate::pod_objects::AttemptObjects;
-use crate::pod_options::{KEY_PREFIX, is_for_tasks};
-use crate::refusal::Refusal;
+use crate::kubernetes::pod_hosts::{PodHosts, pod_index};
+use crate::kubernetes::pod_objects::AttemptObjects;
+use crate::kubernetes::pod_options::{KEY_PREFIX, is_for_tasks};
+use crate::lifecycle::refusal::Refusal;
 
 /// Most bytes that references may add. A few variables could otherwise double each other without
 /// end.

@@ -28,11 +28,11 @@ use super::signal_order::{GracePeriod, ProcessTraits, Role, Signals, Termination
 use super::task::{LogNote, Plan, SpawnResult, Task};
 use super::worker_processes;
 use super::wrapper_processes;
-use crate::namespace;
-use crate::program::PROGRAMS;
+use crate::isolation::namespace;
+use crate::lifecycle::refusal::Refusal;
 use crate::protocol::Assignment;
-use crate::refusal::Refusal;
 use crate::remote_shell::RemoteShellServer;
+use crate::system::program::PROGRAMS;
 
 /// How long the output of a failed task may take before the other tasks are stopped.
 const FAILURE_OUTPUT_SPAN: Millis = Millis(1_000);

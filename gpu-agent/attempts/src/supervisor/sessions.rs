@@ -30,13 +30,13 @@ use specs::wire::session::{
     ReplicaNotice, Session, SessionKind, StreamFrame, StreamRequest, StreamTarget,
 };
 
-use crate::descriptors::send;
 use crate::files::Attempts;
+use crate::lifecycle::refusal::Refusal;
 use crate::protocol::{Assignment, Inbox};
-use crate::refusal::Refusal;
-use crate::session_children::SessionChildren;
 use crate::slurm::cluster_tasks;
-use crate::task_context::TaskContext;
+use crate::system::descriptors::send;
+use crate::task::session_children::SessionChildren;
+use crate::task::task_context::TaskContext;
 use command::{CommandLauncher, RunningCommand};
 use interactive::{CommandEnd, InteractiveJob};
 use listeners::{JobConnection, PortConnector};

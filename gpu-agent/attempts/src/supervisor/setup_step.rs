@@ -11,9 +11,9 @@ use specs::wire::agent::{Cause, Outcome};
 
 use super::task::Task;
 use crate::files::Attempts;
+use crate::lifecycle::refusal::Refusal;
+use crate::lifecycle::setup_marker::SetupMarker;
 use crate::protocol::Assignment;
-use crate::refusal::Refusal;
-use crate::setup_marker::SetupMarker;
 
 const FAILED: &str = "the setup step failed";
 

@@ -17,18 +17,17 @@ use specs::job::host_list;
 use specs::wire::agent::{Cause, LogStream, Outcome};
 use specs::wire::image::Password;
 
-use crate::account_cache::{AccountCaches, HeldCache};
+use crate::cache::account_cache::{AccountCaches, HeldCache};
 use crate::files::Attempts;
 use crate::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::isolation::spare::SpareSandbox;
 use crate::isolation::step_containers::StepContainers;
-use crate::job_calls::JobCallRelay;
-use crate::mpi_job::MpiJob;
+use crate::kubernetes::mpi_job::MpiJob;
+use crate::lifecycle::refusal::Refusal;
 use crate::protocol::Assignment;
-use crate::refusal::Refusal;
 use crate::remote_shell::{CommandContext, RemoteShellServer};
-use crate::secrets;
 use crate::slurm::cluster_tasks;
+use crate::slurm::job_calls::JobCallRelay;
 use crate::supervisor::environment::Environment;
 use crate::supervisor::launcher_files::LauncherFiles;
 use crate::supervisor::output_copy::OutputCopy;
@@ -36,7 +35,8 @@ use crate::supervisor::output_drain::OutputDrain;
 use crate::supervisor::output_pipes::OutputPipes;
 use crate::supervisor::sessions::SessionServer;
 use crate::supervisor::{mpi_launcher, pod_variables};
-use crate::task_context::{NOT_EXECUTABLE, NOT_FOUND, TaskContext};
+use crate::task::secrets;
+use crate::task::task_context::{NOT_EXECUTABLE, NOT_FOUND, TaskContext};
 
 /// The files, sockets and environments for starting the tasks, all prepared beforehand.
 pub(super) struct Plan {

@@ -2,14 +2,14 @@
 //! them, and scans them for activity. Nothing here blocks on the disk.
 
 use fabric_quic::env::Env;
-use gpu_agent_attempts::activity::ActivityScanner;
-use gpu_agent_attempts::cleanup::Cleaner;
 use gpu_agent_attempts::files::Attempts;
 use gpu_agent_attempts::job_files::JobFiles;
+use gpu_agent_attempts::lifecycle::activity::ActivityScanner;
+use gpu_agent_attempts::lifecycle::cleanup::Cleaner;
+use gpu_agent_attempts::lifecycle::unreported_ends::UnreportedEnds;
 use gpu_agent_attempts::output::disk_cleanup::Sweeper;
 use gpu_agent_attempts::output::logs::LogIndex;
 use gpu_agent_attempts::protocol::{Assignment, ExitRecord};
-use gpu_agent_attempts::unreported_ends::UnreportedEnds;
 use specs::id::{LeaseId, SiteId};
 use specs::unit::{Instant, Timestamp};
 use specs::wire::failure::GpuFault;

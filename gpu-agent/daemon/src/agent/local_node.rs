@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use fabric_quic::env::Env;
-use gpu_agent_attempts::adopt::Takeover;
+use gpu_agent_attempts::lifecycle::adopt::Takeover;
 use gpu_agent_core::Runner;
 use gpu_agent_gpu::inventory::{Driver, Gpus};
 use gpu_agent_machine::data_dir::agent_lifetime::{self, AgentLifetime, DataDir};

@@ -1,7 +1,7 @@
 //! Repeats the checks of `gpu-agent check` in the background, for `federation doctor`.
 
 use fabric_quic::env::Env;
-use gpu_agent_attempts::probe::ProbePlanner;
+use gpu_agent_attempts::lifecycle::probe::ProbePlanner;
 use gpu_agent_machine::credentials::SharedCredentials;
 use specs::gpu::InventorySource;
 use specs::id::GpuIndex;

@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use fabric_daemon::beside;
 use fabric_quic::env::Env;
-use gpu_agent_attempts::directory_tree;
+use gpu_agent_attempts::cache::input_cache::InputCacheSetup;
+use gpu_agent_attempts::cache::input_cache::options::InputCacheOptions;
 use gpu_agent_attempts::files::Attempts;
-use gpu_agent_attempts::input_cache::InputCacheSetup;
-use gpu_agent_attempts::input_cache::options::InputCacheOptions;
 use gpu_agent_attempts::job_files::{FileOrdersOfNode, JobFiles};
 use gpu_agent_attempts::output::logs::{LogIndex, Logs};
+use gpu_agent_attempts::system::directory_tree;
 use gpu_agent_core::Runner;
 use gpu_agent_machine::data_dir::agent_lifetime::{self, DataDir};
 use gpu_agent_machine::data_dir::config::Config;

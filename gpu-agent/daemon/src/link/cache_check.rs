@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use fabric_daemon::beside;
 use fabric_files::protocol::call;
-use gpu_agent_attempts::account_cache::AccountCaches;
+use gpu_agent_attempts::cache::account_cache::AccountCaches;
+use gpu_agent_attempts::cache::input_cache::InputCache;
 use gpu_agent_attempts::files::Attempts;
-use gpu_agent_attempts::input_cache::InputCache;
 use gpu_agent_machine::error;
 use specs::fault::Fault;
 use specs::id::SiteId;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use fabric_quic::connection::CallError;
 use gpu_agent_attempts::files::Attempts;
-use gpu_agent_attempts::job_calls::JobCallAnswer;
 use gpu_agent_attempts::protocol::Inbox;
+use gpu_agent_attempts::slurm::job_calls::JobCallAnswer;
 use gpu_agent_machine::error;
 use specs::codec::Message;
 use specs::fault::Fault;

@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::thread;
 
 use fabric_quic::env::Env;
-use gpu_agent_attempts::account_cache::AccountCaches;
+use gpu_agent_attempts::cache::account_cache::AccountCaches;
 use gpu_agent_attempts::files::Attempts;
 use gpu_agent_attempts::image::stores::ImageStores;
+use gpu_agent_attempts::lifecycle::probe::Probe;
 use gpu_agent_attempts::output::disk_cleanup;
 use gpu_agent_attempts::output::logs::LogIndex;
-use gpu_agent_attempts::probe::Probe;
 use gpu_agent_core::{ProbeSchedule, ProbeTarget};
 use rustix::io::Errno;
 use specs::backoff::Backoff;

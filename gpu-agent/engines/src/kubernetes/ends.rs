@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use fabric_quic::env::Env;
 use futures::StreamExt;
-use gpu_agent_attempts::exceeded_limit::exceeded;
+use gpu_agent_attempts::lifecycle::exceeded_limit::exceeded;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod, PodStatus};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams, WatchEvent, WatchParams};

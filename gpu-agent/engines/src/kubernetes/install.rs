@@ -37,7 +37,7 @@ pub fn install_agent() -> Result<(), Fault> {
 }
 
 fn install(folder: &Path) -> io::Result<()> {
-    gpu_agent_attempts::pod_hosts::install(folder)?;
+    gpu_agent_attempts::kubernetes::pod_hosts::install(folder)?;
     let libraries = folder.join(LIBRARIES);
     fs::create_dir_all(&libraries)?;
     fs::set_permissions(&libraries, Permissions::from_mode(0o755))?;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use gpu_agent_attempts::pod_hosts::{HOSTS_FILE, HOSTS_PATH};
-use gpu_agent_attempts::pod_options::KEY_PREFIX;
+use gpu_agent_attempts::kubernetes::pod_hosts::{HOSTS_FILE, HOSTS_PATH};
+use gpu_agent_attempts::kubernetes::pod_options::KEY_PREFIX;
+
 use k8s_openapi::api::batch::v1::Job;
 use serde_json::{Value, json};
 use specs::job::pod::gang::POD_MACHINE_ADDRESS;

@@ -7,7 +7,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use gpu_agent_attempts::input_cache::options::InputCacheOptions;
+use gpu_agent_attempts::cache::input_cache::options::InputCacheOptions;
+
 use k8s_openapi::api::batch::v1::Job;
 use serde_json::{Value, json};
 use specs::job::pod::{PodOptions, PodSource};

@@ -7,7 +7,8 @@
 use std::path::Path;
 use std::{env, io};
 
-use gpu_agent_attempts::pod_objects::{MountPoint, POD_FILES, POD_SECRETS};
+use gpu_agent_attempts::kubernetes::pod_objects::{MountPoint, POD_FILES, POD_SECRETS};
+
 use serde_json::{Value, json};
 use specs::job::pod::passed::items;
 use specs::job::pod::{PodOptions, PodSource, PodVolume};

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use gpu_agent_attempts::input_cache::options::InputCacheOptions;
+use gpu_agent_attempts::cache::input_cache::options::InputCacheOptions;
+
 use gpu_agent_attempts::slurm::cluster_tasks;
 use specs::gpu::BurnInTier;
 use specs::shell::single_quoted;

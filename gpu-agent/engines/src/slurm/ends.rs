@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use gpu_agent_attempts::exceeded_limit::exceeded;
+use gpu_agent_attempts::lifecycle::exceeded_limit::exceeded;
+
 use gpu_agent_core::allocations::ListedAllocation;
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::engine::{AllocationEnd, AllocationPhase, EngineOrders};

@@ -28,7 +28,7 @@ use crate::isolation::file_version::FileVersion;
 use crate::isolation::mount_calls::in_private_namespace;
 use crate::isolation::seccomp::{SeccompError, SeccompFilters};
 use crate::protocol::{Assignment, ContainerPlan, StepContainerPlans};
-use crate::{directory_tree, program};
+use crate::system::{directory_tree, program};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const WHOLE_JOB_HINT: &str =

@@ -11,7 +11,7 @@ use super::job_mounts::JobMount;
 use super::mount_tree::MountTree;
 use super::overlay::Stage;
 use super::root::FileKind;
-use crate::pod_objects::{AttemptObjects, MountPoint};
+use crate::kubernetes::pod_objects::{AttemptObjects, MountPoint};
 
 /// Every container has this directory in memory.
 const SHARED_MEMORY: &str = "/dev/shm";

@@ -13,8 +13,8 @@ use specs::shell::single_quoted;
 use crate::files::REMOTE_SHELL;
 use crate::isolation::mount_calls::bind;
 use crate::isolation::mounts::{open_program, show_program};
-use crate::program::RunningProgram;
 use crate::slurm::command_files::NAME_OPTION;
+use crate::system::program::RunningProgram;
 
 const LIBRARIES: &str = "lib";
 pub const LOADER: &str = "ld.so";

@@ -18,7 +18,7 @@ use super::mount_tree::MountTree;
 use super::overlay::Stage;
 use crate::isolation::mount_calls::{PathHandle, cover, create_like};
 use crate::isolation::mount_table;
-use crate::program::{PATH_DEFAULT, RunningProgram};
+use crate::system::program::{PATH_DEFAULT, RunningProgram};
 
 /// The time limit for the runtime and the hooks.
 const CREATE_SECONDS: u32 = 120;

@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 use libloading::Library;
 use specs::codec::Blob;
 
-use crate::program;
+use crate::system::program;
 
 /// libseccomp returns this number for a name that it does not know.
 const UNKNOWN_CALL: c_int = -1;

@@ -18,9 +18,9 @@ use rustix::io::retry_on_intr;
 use specs::shell::single_quoted_bytes;
 
 use super::slurm_task::{READY, is_shell_name};
-use crate::program::memory_file;
 use crate::remote_shell::channel::GangAccess;
 use crate::slurm::cluster_tasks::{JOB_VARIABLE, SHELL_NAME, SHELL_VARIABLE};
+use crate::system::program::memory_file;
 
 /// A cluster without a task plug-in prints this for `--cpu-bind=none`, even with `--quiet`.
 const BINDING_NOTE: &[u8] = b"lacks support for cpu binding";

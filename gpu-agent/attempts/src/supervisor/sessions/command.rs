@@ -22,9 +22,9 @@ use specs::wire::session::{SessionCommand, TerminalSize};
 
 use super::interactive::CommandRole;
 use crate::isolation::entry::lead_session;
-use crate::own_program;
-use crate::session_children::SessionChildren;
-use crate::task_context::{NOT_EXECUTABLE, NOT_FOUND, SHELL_DEFAULT, TaskContext};
+use crate::task::own_program;
+use crate::task::session_children::SessionChildren;
+use crate::task::task_context::{NOT_EXECUTABLE, NOT_FOUND, SHELL_DEFAULT, TaskContext};
 
 /// The variable that marks the processes of sessions. Its value names the attempt.
 const SESSION_MARK: &str = "SPILLWAY_SESSION";

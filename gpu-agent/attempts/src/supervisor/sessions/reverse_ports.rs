@@ -19,9 +19,9 @@ use specs::wire::session::{IncomingConnection, ListenerEvent, StreamFrame};
 
 use super::command::CommandLauncher;
 use super::listeners::PortConnector;
-use crate::descriptors::{receive, send};
 use crate::protocol::Inbox;
-use crate::task_context::TaskContext;
+use crate::system::descriptors::{receive, send};
+use crate::task::task_context::TaskContext;
 
 /// The most forwarded ports of an attempt on one node.
 const PORTS_MAX: usize = 32;

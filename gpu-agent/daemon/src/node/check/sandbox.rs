@@ -2,7 +2,7 @@
 
 use gpu_agent_attempts::isolation::container::cdi::GENERATE_HINT;
 use gpu_agent_attempts::isolation::container::host::{SeccompStatus, probe_user_namespace};
-use gpu_agent_attempts::probe::{Probe, ProbeEnd, ProbeFailure, ProbePlanner, ProbeUse};
+use gpu_agent_attempts::lifecycle::probe::{Probe, ProbeEnd, ProbeFailure, ProbePlanner, ProbeUse};
 use gpu_agent_core::ProbeTarget;
 use specs::id::GpuIndex;
 use specs::isolation::{NodeIsolation, RunAs};

@@ -8,9 +8,9 @@ use fabric_quic::env::Env;
 use specs::unit::{Millis, Timestamp};
 
 use super::{AccountCaches, CacheFolder};
-use crate::cache_sweeper::{self, CacheLimits, EntrySize};
-use crate::directory_tree::DiskUsage;
+use crate::cache::cache_sweeper::{self, CacheLimits, EntrySize};
 use crate::files::Attempts;
+use crate::system::directory_tree::DiskUsage;
 
 /// The disk's size, divided by this, is the default limit of one folder.
 const DISK_PARTS: u64 = 10;

@@ -30,7 +30,7 @@ use super::directory::{
 };
 use super::eviction::{BLOCK_BYTES, DiskNeed, Evictor};
 use super::reuse::{self, content_bytes, file_count};
-use crate::input_metrics::InputMetrics;
+use crate::cache::input_metrics::InputMetrics;
 
 /// How often progress is recorded, and how often a waiting agent reads it.
 const PROGRESS_INTERVAL: Millis = Millis(200);

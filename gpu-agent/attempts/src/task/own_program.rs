@@ -12,8 +12,8 @@ use gpu_agent_machine::THIS_PROGRAM;
 
 use crate::isolation::container::remote_shell_files::{LOADER, list_libraries};
 use crate::isolation::entry::inherit_files;
-use crate::program::memory_file;
-use crate::task_context::TaskContext;
+use crate::system::program::memory_file;
+use crate::task::task_context::TaskContext;
 
 /// The mode bits with which all users may read and execute a file.
 const PUBLIC: u32 = 0o005;

@@ -20,7 +20,7 @@ pub(crate) fn saved_at(attempts: &Attempts, lease: LeaseId) -> Option<Timestamp>
     modified_at(&metadata)
 }
 
-pub(super) fn modified_at(metadata: &Metadata) -> Option<Timestamp> {
+pub(crate) fn modified_at(metadata: &Metadata) -> Option<Timestamp> {
     let since = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
     u64::try_from(since.as_millis()).ok().map(Timestamp)
 }

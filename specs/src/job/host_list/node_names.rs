@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
+use super::NumberRange;
 use crate::id::NAME_LEN_MAX;
-use crate::job::host_list::NumberRange;
 
 /// Longest pattern, in bytes.
 pub const PATTERN_LEN_MAX: usize = 127;

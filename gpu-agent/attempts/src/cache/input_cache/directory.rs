@@ -30,7 +30,7 @@ use specs::codec::{Blob, Message};
 use specs::job::files::Folder;
 use specs::unit::Timestamp;
 
-use crate::directory_tree;
+use crate::system::directory_tree;
 
 /// All users may read the content, so only this mode keeps jobs from other entries.
 const PRIVATE_MODE: u32 = 0o700;

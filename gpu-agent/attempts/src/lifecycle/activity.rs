@@ -18,8 +18,8 @@ use specs::wire::agent::{Checkpoint, LogStream};
 use specs::wire::failure::AttemptActivity;
 
 use super::checkpoints::{modified_at, saved_at};
-use super::files::Attempts;
 use super::setup_marker::SetupMarker;
+use crate::files::Attempts;
 
 /// Names the progress file in the environment of each task.
 pub(crate) const PROGRESS_VARIABLE: &str = "SPILLWAY_PROGRESS_FILE";

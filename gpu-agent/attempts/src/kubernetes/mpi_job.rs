@@ -12,8 +12,8 @@ use specs::job::JobSpec;
 use specs::job::pod::gang::PodGang;
 use specs::job::pod::mpi::{MPI_FOLDER, MpiImplementation, MpiOptions};
 
-use super::files::REMOTE_SHELL;
-use super::protocol::Assignment;
+use crate::files::REMOTE_SHELL;
+use crate::protocol::Assignment;
 use crate::slurm::command_files::OWN_BASH_ENV;
 
 /// Its value is `launcher` or `worker`.

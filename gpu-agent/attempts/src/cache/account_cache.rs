@@ -31,10 +31,10 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::process::{Gid, Uid};
 use specs::unit::Timestamp;
 
-use super::checkpoints::modified_at;
-use super::directory_tree;
-use super::files::{Attempts, is_nearly_full, touch};
-use super::protocol::Assignment;
+use crate::files::{Attempts, is_nearly_full, touch};
+use crate::lifecycle::checkpoints::modified_at;
+use crate::protocol::Assignment;
+use crate::system::directory_tree;
 
 /// Names the folder in the environment of each task.
 pub(crate) const CACHE_VARIABLE: &str = "SPILLWAY_CACHE_DIR";

@@ -32,10 +32,10 @@ use specs::job::files::{Folder, FolderId};
 use specs::unit::Millis;
 use tokio::sync::{Notify, watch};
 
-use crate::account_cache::AccountCaches;
-use crate::cache_sweeper;
+use crate::cache::account_cache::AccountCaches;
+use crate::cache::cache_sweeper;
+use crate::cache::input_metrics::InputMetrics;
 use crate::files::Attempts;
-use crate::input_metrics::InputMetrics;
 pub(crate) use directory::HeldEntry;
 use directory::{CacheDirectory, EntryKey, StoredEntry};
 use eviction::{Evictor, SizeLimit};

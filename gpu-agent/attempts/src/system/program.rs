@@ -17,7 +17,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 
-use crate::session_children::SessionChildren;
+use crate::task::session_children::SessionChildren;
 
 /// The search path if the agent has none.
 pub(crate) const PATH_DEFAULT: &str =

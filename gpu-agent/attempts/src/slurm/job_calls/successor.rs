@@ -11,7 +11,7 @@ use specs::job::files::WORK_FOLDER;
 
 use crate::files::Attempts;
 use crate::protocol::Assignment;
-use crate::task_context::TaskContext;
+use crate::task::task_context::TaskContext;
 
 /// A shorter secret occurs in other text by chance, so only an equal text counts as a copy.
 const DISTINCT_BYTES_MIN: usize = 8;

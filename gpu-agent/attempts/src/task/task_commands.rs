@@ -8,7 +8,7 @@ use std::path::Path;
 use fabric_quic::env::Env;
 use federation_slurm::commands;
 
-use crate::mpi_job::SSH;
+use crate::kubernetes::mpi_job::SSH;
 use crate::remote_shell::{FAILURE, PROGRAM, client};
 use crate::slurm::command_files::{NAME_OPTION, slurm_names};
 use crate::slurm::{site_commands, srun};

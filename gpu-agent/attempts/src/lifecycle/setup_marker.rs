@@ -10,7 +10,7 @@ use specs::job::setup::SetupPhase;
 use specs::unit::Timestamp;
 
 use super::checkpoints::modified_at;
-use super::files::{Attempts, touch};
+use crate::files::{Attempts, touch};
 
 /// The phases in their order. None follows the start of the tasks.
 const PHASES: [Option<SetupPhase>; 3] =

@@ -12,7 +12,7 @@ use specs::job::pod::gang::{POD_INDEX, POD_SUFFIX, PodGang, PodHost};
 use specs::job::pod::{AGENT_FOLDER, expand};
 use specs::shell::single_quoted;
 
-use super::protocol::Assignment;
+use crate::protocol::Assignment;
 
 pub const HOSTS_PATH: &str = "/etc/hosts";
 /// The file in [`AGENT_FOLDER`] that a pod mounts at [`HOSTS_PATH`].

@@ -24,15 +24,16 @@ use specs::wire::image::ImageStatus;
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 
-use crate::adopt::AdoptedSupervisor;
 use crate::files::Attempts;
+use crate::isolation::namespace;
 use crate::isolation::network::forwarding::restore_forwarding;
 use crate::job_files::download::Download;
-use crate::mount_wait::{BootWindow, WorkdirWait};
+use crate::lifecycle::adopt::AdoptedSupervisor;
+use crate::lifecycle::cleanup;
+use crate::lifecycle::mount_wait::{BootWindow, WorkdirWait};
 use crate::protocol::{
     Assignment, ExitRecord, Inbox, Started, SupervisorOrders, SupervisorRequest, frame,
 };
-use crate::{cleanup, namespace};
 
 mod socket;
 

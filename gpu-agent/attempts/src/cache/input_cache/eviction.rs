@@ -10,7 +10,7 @@ use rustix::fs::{StatVfs, statvfs};
 use specs::unit::{Millis, Timestamp};
 
 use super::directory::{CacheDirectory, EntryActivity, EntryKey, EntryRecord, StoredEntry};
-use crate::cache_sweeper::{CacheLimits, EntrySize};
+use crate::cache::cache_sweeper::{CacheLimits, EntrySize};
 use crate::files::{FREE_BYTES, FREE_SHARE};
 
 pub(super) const ENTRIES_MAX: usize = 512;

@@ -15,8 +15,8 @@ use specs::job::secrets::SecretUse;
 use specs::wire::agent::{Cause, Launch};
 use specs::wire::secret::SecretValue;
 
-use crate::directory_tree;
-use crate::refusal::Refusal;
+use crate::lifecycle::refusal::Refusal;
+use crate::system::directory_tree;
 
 /// The folder of the files in a sandbox.
 pub(crate) const SANDBOX_FOLDER: &str = "/run/secrets";

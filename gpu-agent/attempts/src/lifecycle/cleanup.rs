@@ -12,7 +12,9 @@ use specs::id::LeaseId;
 
 use crate::files::Attempts;
 use crate::isolation::cgroup;
-use crate::{directory_tree, job_files, secrets};
+use crate::job_files;
+use crate::system::directory_tree;
+use crate::task::secrets;
 
 /// A cgroup is busy for a moment after its last process was killed.
 const CGROUP_TRIES: u32 = 20;

@@ -19,7 +19,7 @@ use specs::wire::method::Method;
 
 use crate::files::Attempts;
 use crate::protocol::{Assignment, Inbox, frame};
-use crate::task_context::TaskContext;
+use crate::task::task_context::TaskContext;
 use successor::ParentJob;
 
 /// Most calls of an attempt that this node serves at a time.

@@ -7,14 +7,14 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
 /// The listener does not block. It remains reachable if its directory is renamed.
-pub(super) fn listen(directory: &Path, name: &str) -> io::Result<UnixListener> {
+pub(crate) fn listen(directory: &Path, name: &str) -> io::Result<UnixListener> {
     let directory = File::open(directory)?;
     let listener = UnixListener::bind(short_path(&directory, name))?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }
 
-pub(super) fn connect(directory: &Path, name: &str) -> io::Result<UnixStream> {
+pub(crate) fn connect(directory: &Path, name: &str) -> io::Result<UnixStream> {
     let directory = File::open(directory)?;
     UnixStream::connect(short_path(&directory, name))
 }
@@ -25,7 +25,7 @@ fn short_path(directory: &File, name: &str) -> String {
 }
 
 /// Fails instead of blocking if the listener's queue is full.
-pub(super) async fn connect_async(
+pub(crate) async fn connect_async(
     directory: &Path,
     name: &str,
 ) -> io::Result<tokio::net::UnixStream> {

@@ -27,9 +27,10 @@ use specs::wire::agent::{Cause, Ending, Launch, LogStream, Outcome};
 use crate::files::Attempts;
 use crate::isolation::container::host::ContainerHost;
 use crate::isolation::isolator::Isolator;
+use crate::lifecycle::cleanup;
+use crate::lifecycle::supervisors::{Launcher, SelfLauncher};
 use crate::protocol::{Assignment, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame};
-use crate::supervisors::{Launcher, SelfLauncher};
-use crate::{cleanup, directory_tree};
+use crate::system::directory_tree;
 
 /// The control file of the emulator, if the agent runs on it.
 const EMULATOR_VARIABLE: &str = "SPILLWAY_EMULATOR";
