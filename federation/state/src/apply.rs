@@ -1,74 +1,74 @@
-//! The only function that changes agreed state: total, and without a clock. `command_table.rs`
+//! The only function that changes agreed state: total, and without a clock. `command/table.rs`
 //! names the handler of each command.
 
 pub mod access;
 pub mod address;
 pub mod archive;
-pub(crate) mod attempt_end;
+mod attempt_end;
 pub mod blame;
 pub mod breaker;
-pub(crate) mod buckets;
+mod buckets;
 pub mod burn_in;
-pub(crate) mod costs;
+mod costs;
 pub mod credentials;
-pub(crate) mod dependency;
+mod dependency;
 pub mod effect;
-pub(crate) mod elastic;
-pub(crate) mod engine;
-pub(crate) mod engine_hooks;
+mod elastic;
+mod engine;
+mod engine_hooks;
 pub mod era;
 pub mod eviction;
 pub(crate) mod features;
-pub(crate) mod files;
+mod files;
 pub mod gang_driver;
 pub mod health;
 pub mod image;
 pub mod invariant;
-pub(crate) mod isolation;
+mod isolation;
 pub mod job;
 pub mod lease;
-pub(crate) mod metering;
-pub(crate) mod network_faults;
+mod metering;
+mod network_faults;
 #[cfg(feature = "next")]
-pub(crate) mod next_release;
+mod next_release;
 pub mod node;
 pub mod node_failures;
 pub mod peering;
 pub mod ports;
 pub mod preemption;
-pub(crate) mod purge;
-pub(crate) mod pushed_sets;
+mod purge;
+mod pushed_sets;
 pub mod quota;
 pub mod reboot;
 pub mod remove_node;
-pub(crate) mod rename_node;
+mod rename_node;
 pub mod repair;
 pub mod reservation;
-pub(crate) mod reshape;
-pub(crate) mod restart;
+mod reshape;
+mod restart;
 pub mod restore;
-pub(crate) mod retry;
+mod retry;
 pub mod rollback;
-pub(crate) mod script_number;
-pub(crate) mod service;
+mod script_number;
+mod service;
 pub mod site;
-pub(crate) mod sized_classes;
-pub(crate) mod stall;
+mod sized_classes;
+mod stall;
 pub mod start_wait;
-pub(crate) mod terms;
-pub(crate) mod time_limit;
+mod terms;
+mod time_limit;
 pub(crate) mod uid_pool;
-pub(crate) mod usage;
-pub(crate) mod user_signal;
+mod usage;
+mod user_signal;
 pub mod version;
-pub(crate) mod yielding;
+mod yielding;
 
 use alloc::vec::Vec;
 
 use specs::id::Revision;
 
+use crate::command::table::with_commands;
 use crate::command::{Command, Reply};
-use crate::command_table::dispatch;
 use crate::state::State;
 use effect::{Effect, Effects, JournalRecords};
 
@@ -102,3 +102,18 @@ pub fn apply_with_journals(
 fn next_revision(state: &mut State) {
     state.agreed.revision = Revision(state.agreed.revision.0 + 1);
 }
+
+macro_rules! dispatch {
+    (|$state:ident, $effects:ident, $it:ident| $(
+        $(#[$cfg:meta])* $tag:literal $name:ident $(($other:ident))? $since:ident
+        $([$later:ident if $condition:expr])* => $handler:expr, $subjects:expr;
+    )*) => {
+        #[allow(unused_variables, reason = "a row need not read its command")]
+        fn dispatch($state: &mut State, $effects: &mut Effects, command: &Command) -> Reply {
+            match command {
+                $( $(#[$cfg])* Command::$name($it) => $handler, )*
+            }
+        }
+    };
+}
+with_commands!(dispatch);

@@ -1,4 +1,4 @@
-//! The contents of commands, which are the entries of the log, and their replies. `command_table.rs`
+//! The contents of commands, which are the entries of the log, and their replies. `table.rs`
 //! declares the commands themselves.
 
 mod access;
@@ -21,6 +21,7 @@ mod restart;
 mod scripts;
 mod secret;
 mod sso;
+pub(crate) mod table;
 mod usage;
 
 use alloc::string::String;
@@ -49,7 +50,6 @@ use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 
 use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
 
-pub use crate::command_table::Command;
 pub use access::*;
 pub use api_tokens::*;
 pub use authority::*;
@@ -70,6 +70,7 @@ pub use restart::*;
 pub use scripts::*;
 pub use secret::*;
 pub use sso::*;
+pub use table::Command;
 pub use usage::*;
 
 specs::message! {

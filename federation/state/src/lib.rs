@@ -24,6 +24,5 @@ extern crate alloc;
 
 pub mod apply;
 pub mod command;
-mod command_table;
 pub mod rules;
 pub mod state;

@@ -14,7 +14,7 @@ pub(crate) mod merge;
 pub mod revocations;
 pub(crate) mod sso;
 pub(crate) mod sso_settings;
-pub(crate) mod subject;
+mod subject;
 pub mod users;
 
 use alloc::format;
@@ -27,14 +27,13 @@ use specs::wire::method::Method;
 use specs::wire::permission::Permission;
 
 use crate::command::{AdmitJobs, Audited, Command};
-use crate::command_table::subjects;
 use crate::rules::access::{Principal, authenticate};
 use crate::rules::files::notebooks::check_notebook_access;
 use crate::rules::job_calls::principal_of_attempt;
 use crate::rules::pushed_sets::check_owner;
 use crate::rules::reservation::check_extension;
 use crate::state::State;
-use subject::{Subject, Subjects};
+use subject::{Subject, Subjects, subjects};
 
 /// Checks that the sender of a request may still call its method. A removal or a change of role may
 /// have entered the log after the leader's own check. Returns none for a process of the site.

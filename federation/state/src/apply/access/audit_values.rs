@@ -18,10 +18,9 @@ use specs::usage::PriceScope;
 use specs::version::ClusterVersion;
 use specs::wire::client::{AuditObject, AuditValue, BucketEndpoint, BucketKeyNames, CreditRequest};
 
-use super::subject::Subject;
+use super::subject::{Subject, subjects};
 use crate::apply::effect::SecretUseEvent;
 use crate::command::{AdmitJobs, Command, Reply};
-use crate::command_table::subjects;
 use crate::state::access::KeyHolder;
 use crate::state::{CredentialKey, State};
 

@@ -14,7 +14,9 @@ use specs::usage::PriceScope;
 use specs::version::ClusterVersion;
 use specs::wire::client::CreditRequest;
 
-use crate::command::{AdmitJobs, RemoveUser};
+use crate::command::table::with_commands;
+use crate::command::{AdmitJobs, Command, RemoveUser};
+use crate::rules::api_tokens::with_descendants;
 use crate::rules::data_sets::data_sets_of;
 use crate::state::{CredentialKey, State};
 
@@ -22,7 +24,7 @@ use crate::state::{CredentialKey, State};
 const JOBS_MAX: usize = 10_000;
 
 /// The objects of one command.
-pub(crate) enum Subjects<'a> {
+pub(super) enum Subjects<'a> {
     One(Subject<'a>),
     /// Existing jobs. `apply` checks that the sender may see their accounts.
     Jobs(&'a [JobId]),
@@ -30,7 +32,7 @@ pub(crate) enum Subjects<'a> {
 }
 
 /// An object of the state.
-pub(crate) enum Subject<'a> {
+pub(super) enum Subject<'a> {
     /// Jobs that the command admits.
     Admission(&'a AdmitJobs),
     Job(JobId),
@@ -111,27 +113,45 @@ impl fmt::Display for Subject<'_> {
     }
 }
 
-pub(crate) fn job(id: &JobId) -> Subjects<'_> {
+macro_rules! subjects {
+    (|$state:ident, $effects:ident, $it:ident| $(
+        $(#[$cfg:meta])* $tag:literal $name:ident $(($other:ident))? $since:ident
+        $([$later:ident if $condition:expr])* => $handler:expr, $subjects:expr;
+    )*) => {
+        /// The objects that the command changes.
+        #[allow(unused_variables, reason = "a row need not read its command")]
+        pub(super) fn subjects<'a>($state: &State, command: &'a Command) -> Subjects<'a> {
+            use Subject::*;
+            use Subjects::Jobs;
+            match command {
+                $( $(#[$cfg])* Command::$name($it) => $subjects.into(), )*
+            }
+        }
+    };
+}
+with_commands!(subjects);
+
+fn job(id: &JobId) -> Subjects<'_> {
     Subjects::Jobs(slice::from_ref(id))
 }
 
-pub(crate) fn many<'a>(subjects: impl IntoIterator<Item = Subject<'a>>) -> Subjects<'a> {
+fn many<'a>(subjects: impl IntoIterator<Item = Subject<'a>>) -> Subjects<'a> {
     Subjects::Many(subjects.into_iter().collect())
 }
 
-pub(crate) fn homes<'a>(state: &State, leases: &[LeaseId]) -> Subjects<'a> {
+fn homes<'a>(state: &State, leases: &[LeaseId]) -> Subjects<'a> {
     let leases = leases.iter().filter_map(|id| state.leases.get(id));
     let homes: BTreeSet<&SiteId> = leases.map(|lease| &lease.home).collect();
     many(homes.into_iter().cloned().map(Subject::Home))
 }
 
-pub(crate) fn added_controller<'a>(state: &State, request: &RequestId) -> Subject<'a> {
+fn added_controller<'a>(state: &State, request: &RequestId) -> Subject<'a> {
     let known = state.controllers.values().find(|known| known.request == *request);
     let next = ControllerId(state.last_controller.0 + 1);
     Subject::Controller(known.map_or(next, |known| known.id))
 }
 
-pub(crate) fn account_and_contents<'a>(state: &State, account: &'a AccountId) -> Subjects<'a> {
+fn account_and_contents<'a>(state: &State, account: &'a AccountId) -> Subjects<'a> {
     let mut subjects = Vec::from([Subject::Account(account)]);
     if state.version >= ClusterVersion::TENANTS {
         let users = super::users::of_account(state, account);
@@ -144,7 +164,7 @@ pub(crate) fn account_and_contents<'a>(state: &State, account: &'a AccountId) ->
     Subjects::Many(subjects)
 }
 
-pub(crate) fn user_and_jobs<'a>(state: &State, command: &'a RemoveUser) -> Subjects<'a> {
+fn user_and_jobs<'a>(state: &State, command: &'a RemoveUser) -> Subjects<'a> {
     let active = super::users::active_jobs(state, &command.user);
     let mut subjects = listed_jobs(if command.cancel_jobs { &active } else { &[] });
     subjects.insert(0, Subject::User(command.user.clone()));

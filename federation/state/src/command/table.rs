@@ -7,9 +7,11 @@
 //! * A tag is never reused or changed. A member that reads an unknown one stops.
 //! * The content has the command's name, unless the row names another type.
 //! * The version is the first at which the command may enter the log. A condition names a field that
-//!   a later version has added.
+//!   a later version has added; the latest stands first.
 //! * The audit subject is what an entry of the audit log lists for the command. It is `Site` for
 //!   the site's settings, and for commands that only a leader proposes.
+//!
+//! `apply.rs` reads the handlers, and `apply/access/subject.rs` the subjects. Their names resolve there.
 
 use specs::id::Revision;
 use specs::version::ClusterVersion;
@@ -17,77 +19,11 @@ use specs::wire::client::{DataChange, DataDelete, EndpointAdd, EndpointRemove};
 use specs::wire::failure::ClearNodeFailures;
 use specs::wire::notebook::{NotebookRemoval, NotebookSettingsChange};
 
-use crate::apply::access::subject::Subject::*;
-use crate::apply::access::subject::Subjects::Jobs;
-use crate::apply::access::subject::{
-    Subjects, account_and_contents, added_controller, homes, job, many, user_and_jobs,
-};
-use crate::apply::effect::Effects;
-use crate::apply::*;
-use crate::command::*;
-use crate::rules::api_tokens::with_descendants;
-use crate::state::{State, TokenKind};
+use super::*;
 
-macro_rules! content {
-    ($name:ident) => {
-        $name
-    };
-    ($name:ident $other:ident) => {
-        $other
-    };
-}
-
-macro_rules! commands {
-    (|$state:ident, $effects:ident, $it:ident| $(
-        $(#[$cfg:meta])* $tag:literal $name:ident $(($other:ident))? $since:ident
-        $([$later:ident if $condition:expr])* => $handler:expr, $subjects:expr;
-    )*) => {
-        specs::choice! {
-            /// One entry of the log.
-            pub enum Command {
-                $( $(#[$cfg])* $tag => $name(content!($name $($other)?)), )*
-            }
-        }
-
-        #[allow(unused_variables, reason = "a row need not read its command")]
-        fn own_version(command: &Command) -> ClusterVersion {
-            match command {
-                $( $(#[$cfg])* Command::$name($it) => {
-                    let version = ClusterVersion::$since;
-                    $( let version = if $condition { version.max(ClusterVersion::$later) } else { version }; )*
-                    version
-                } )*
-            }
-        }
-
-        #[allow(unused_variables, reason = "a row need not read its command")]
-        pub(crate) fn dispatch($state: &mut State, $effects: &mut Effects, command: &Command) -> Reply {
-            match command {
-                $( $(#[$cfg])* Command::$name($it) => $handler, )*
-            }
-        }
-
-        /// The objects that the command changes.
-        #[allow(unused_variables, reason = "a row need not read its command")]
-        pub(crate) fn subjects<'a>($state: &State, command: &'a Command) -> Subjects<'a> {
-            match command {
-                $( $(#[$cfg])* Command::$name($it) => $subjects.into(), )*
-            }
-        }
-    };
-}
-
-impl Command {
-    /// The first version at which this command may enter the log.
-    #[must_use]
-    pub fn since(&self) -> ClusterVersion {
-        let own = own_version(self);
-        let Self::Audited(audited) = self else { return own };
-        audited.commands.iter().map(Self::since).fold(own, Ord::max)
-    }
-}
-
-commands! {
+/// Calls a macro with all rows.
+#[rustfmt::skip]
+macro_rules! with_commands { ($reader:ident) => { $reader! {
     |state, fx, it|
 
     // The site, its controllers and its tokens.
@@ -318,4 +254,49 @@ commands! {
 
     #[cfg(feature = "next")]
     1_000 Note REHEARSAL => next_release::note(state), Site;
+}}}
+pub(crate) use with_commands;
+
+macro_rules! content {
+    ($name:ident) => {
+        $name
+    };
+    ($name:ident $other:ident) => {
+        $other
+    };
+}
+
+macro_rules! declare {
+    (|$state:ident, $effects:ident, $it:ident| $(
+        $(#[$cfg:meta])* $tag:literal $name:ident $(($other:ident))? $since:ident
+        $([$later:ident if $condition:expr])* => $handler:expr, $subjects:expr;
+    )*) => {
+        specs::choice! {
+            /// One entry of the log.
+            pub enum Command {
+                $( $(#[$cfg])* $tag => $name(content!($name $($other)?)), )*
+            }
+        }
+
+        #[allow(unused_variables, reason = "a row need not read its command")]
+        fn own_version(command: &Command) -> ClusterVersion {
+            match command {
+                $( $(#[$cfg])* Command::$name($it) => {
+                    $( if $condition { return ClusterVersion::$later; } )*
+                    ClusterVersion::$since
+                } )*
+            }
+        }
+    };
+}
+with_commands!(declare);
+
+impl Command {
+    /// The first version at which this command may enter the log.
+    #[must_use]
+    pub fn since(&self) -> ClusterVersion {
+        let own = own_version(self);
+        let Self::Audited(audited) = self else { return own };
+        audited.commands.iter().map(Self::since).fold(own, Ord::max)
+    }
 }
