@@ -24,9 +24,8 @@ struct NumberRange {
 
 impl NumberRange {
     fn parse(text: &str) -> Result<Self, &'static str> {
-        let number = |digits: &str| digits.parse().ok().filter(|_| !digits.starts_with('+'));
         let (low, high) = text.split_once('-').unwrap_or((text, text));
-        let (Some(first), Some(last)) = (number(low), number(high)) else {
+        let (Ok(first), Ok(last), false) = (low.parse(), high.parse(), text.contains('+')) else {
             return Err("brackets hold numbers, as in [1-16] or [001-128,200]");
         };
         if first > last {

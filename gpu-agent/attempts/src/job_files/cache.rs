@@ -127,11 +127,15 @@ impl FileCache {
                 measured.push(MeasuredAttempt { lease, bytes: usage.bytes, since: now });
             }
         }
-        let size = |attempt: &MeasuredAttempt| EntrySize {
-            bytes: attempt.bytes,
-            is_expired: now.since(attempt.since) >= CACHED_SPAN,
-        };
-        LIMITS.trim(measured, size, |bytes| bytes > self.free_bytes(), |it| self.remove(it.lease))
+        LIMITS.trim(
+            measured,
+            |attempt| EntrySize {
+                bytes: attempt.bytes,
+                is_expired: now.since(attempt.since) >= CACHED_SPAN,
+            },
+            |bytes| bytes > self.free_bytes(),
+            |it| self.remove(it.lease),
+        )
     }
 
     fn free_bytes(&self) -> u64 {

@@ -80,12 +80,11 @@ fn broken_promise<'a>(history: &History, check: &'a Checked) -> BrokenPromise<'a
 }
 
 fn story<'a>(history: &History, breach: &'a Breach) -> Story<'a> {
-    let event = |(at, what): (RunTime, String)| StoryEvent {
+    let events = counterexample(history, breach).into_iter().map(|(at, what)| StoryEvent {
         at: seconds(at),
         is_fault: what.starts_with("fault"),
         what,
-    };
-    let events = counterexample(history, breach).into_iter().map(event);
+    });
     Story { breach: &breach.what, events: events.collect() }
 }
 

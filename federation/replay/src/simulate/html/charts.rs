@@ -87,15 +87,17 @@ fn trial_points(sweep: &SweepReport, value: impl Fn(&Report) -> Option<f64>) -> 
 fn of_site(site: &SiteReport) -> SiteCharts<'_> {
     let series = &site.series;
     let (x_unit, _) = time_axis(series);
-    let line = |name, colour, values: &[f64]| line_over_time(Key { name, colour }, series, values);
-    let area = |name, colour, values: &[f64]| line(name, colour, values).filled();
     let in_use = vec![
-        area("all jobs", 1, &percents(&series.utilisation)),
-        area("of these, jobs of other sites", 2, &percents(&series.guests)),
+        area(series, "all jobs", 1, &percents(&series.utilisation)),
+        area(series, "of these, jobs of other sites", 2, &percents(&series.guests)),
     ];
     let unused = vec![
-        area("free, on nodes in use", 4, &percents(&series.stranded)),
-        line("granted and idle", 2, &percents(&series.granted_idle)),
+        area(series, "free, on nodes in use", 4, &percents(&series.stranded)),
+        line_over_time(
+            Key { name: "granted and idle", colour: 2 },
+            series,
+            &percents(&series.granted_idle),
+        ),
     ];
     let mut over_time = vec![
         LineChart::new("GPUs in use", x_unit, PERCENT_OF_GPUS, 100.0, in_use),
@@ -103,9 +105,9 @@ fn of_site(site: &SiteReport) -> SiteCharts<'_> {
     ];
     let mut waits = Vec::new();
     if site.jobs > 0 {
-        let queued = vec![area("GPUs asked for", 1, &series.queued_gpus)];
+        let queued = vec![area(series, "GPUs asked for", 1, &series.queued_gpus)];
         over_time.push(LineChart::new(QUEUE, x_unit, "GPUs", f64::from(site.gpus) / 10.0, queued));
-        let spilled = vec![area("GPU-hours at other sites", 3, &cumulative_spill(series))];
+        let spilled = vec![area(series, "GPU-hours at other sites", 3, &cumulative_spill(series))];
         let title = "Spilled work of its jobs, summed up";
         over_time.push(LineChart::new(title, x_unit, "GPU-hours", 1.0, spilled));
         waits.push(mean_and_p95("Wait by gang size (GPUs)", &site.wait_by_gang));
@@ -116,28 +118,41 @@ fn of_site(site: &SiteReport) -> SiteCharts<'_> {
 
 /// `first` is the site in the first case, which determines the axes.
 fn of_cases<'a>(first: &'a SiteReport, cases: &[CaseSite<'a>]) -> SiteCharts<'a> {
-    let chart = |title, y_unit, y_least, values: fn(&Series) -> Vec<f64>| {
-        let lines = cases.iter().map(|CaseSite { key, site }| {
-            line_over_time(*key, &site.series, &values(&site.series))
-        });
-        LineChart::new(title, time_axis(&first.series).0, y_unit, y_least, lines.collect())
-    };
     let fragmentation = "Fragmentation: free GPUs on nodes in use";
     let mut over_time = vec![
-        chart("GPUs in use", PERCENT_OF_GPUS, 100.0, |series| percents(&series.utilisation)),
-        chart(fragmentation, PERCENT_OF_GPUS, 5.0, |series| percents(&series.stranded)),
+        chart(cases, "GPUs in use", PERCENT_OF_GPUS, 100.0, |series| percents(&series.utilisation)),
+        chart(cases, fragmentation, PERCENT_OF_GPUS, 5.0, |series| percents(&series.stranded)),
     ];
     let mut waits = Vec::new();
     if cases.iter().any(|case| case.site.jobs > 0) {
         let few = f64::from(first.gpus) / 10.0;
-        over_time.push(chart(QUEUE, "GPUs", few, |series| series.queued_gpus.clone()));
-        over_time.push(chart("Spilled work, summed up", "GPU-hours", 1.0, cumulative_spill));
+        over_time.push(chart(cases, QUEUE, "GPUs", few, |series| series.queued_gpus.clone()));
+        over_time.push(chart(cases, "Spilled work, summed up", "GPU-hours", 1.0, cumulative_spill));
         let gangs = "95th percentile of waits by gang size (GPUs)";
         waits.push(p95_by_case(gangs, cases, |site| &site.wait_by_gang));
         let tenants = "95th percentile of waits by tenant (most GPU-hours first)";
         waits.push(p95_by_case(tenants, cases, |site| &site.wait_by_tenant));
     }
     SiteCharts { site: &first.site, over_time, waits }
+}
+
+/// One line for each case, on the time axis of the first.
+fn chart<'a>(
+    cases: &[CaseSite<'a>],
+    title: &str,
+    y_unit: &'a str,
+    y_least: f64,
+    values: fn(&Series) -> Vec<f64>,
+) -> LineChart<'a> {
+    let x_unit = cases.first().map_or("", |first| time_axis(&first.site.series).0);
+    let lines = cases
+        .iter()
+        .map(|CaseSite { key, site }| line_over_time(*key, &site.series, &values(&site.series)));
+    LineChart::new(title, x_unit, y_unit, y_least, lines.collect())
+}
+
+fn area<'a>(series: &Series, name: &'a str, colour: usize, values: &[f64]) -> PlotLine<'a> {
+    line_over_time(Key { name, colour }, series, values).filled()
 }
 
 /// The label of the time axis, and the seconds of its unit.

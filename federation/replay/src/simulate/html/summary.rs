@@ -54,8 +54,6 @@ impl<'a> Summary<'a> {
 
 impl<'a> SiteRow<'a> {
     fn new(site: &'a SiteReport) -> Self {
-        let whole_span = |seconds: Option<u64>| span(seconds.map(|seconds| seconds as f64));
-        let number_or_dash = |value: Option<f64>| value.map_or("-".to_owned(), number);
         let energy = site.energy.as_ref();
         Self {
             site: &site.site,
@@ -94,6 +92,14 @@ pub(super) fn span(seconds: Option<f64>) -> String {
     } else {
         format!("{} s", number((seconds * 10.0).round() / 10.0))
     }
+}
+
+fn whole_span(seconds: Option<u64>) -> String {
+    span(seconds.map(|seconds| seconds as f64))
+}
+
+fn number_or_dash(value: Option<f64>) -> String {
+    value.map_or("-".to_owned(), number)
 }
 
 fn percent(fraction: f64) -> String {

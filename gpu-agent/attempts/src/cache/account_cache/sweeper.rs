@@ -95,12 +95,16 @@ impl FolderLimits {
             measured.push((folder, bytes));
         }
         let bytes_max = self.folder_bytes_max.saturating_mul(TOTAL_FACTOR);
-        let size = |(folder, bytes): &(CacheFolder, u64)| EntrySize {
-            bytes: *bytes,
-            is_expired: now.since(folder.used_at) > UNUSED_SPAN_MAX,
-        };
         let limits = CacheLimits { bytes_max, entries_max: FOLDERS_MAX };
-        limits.trim(measured, size, |_| false, |(folder, _)| folder.delete_unless_used());
+        limits.trim(
+            measured,
+            |(folder, bytes)| EntrySize {
+                bytes: *bytes,
+                is_expired: now.since(folder.used_at) > UNUSED_SPAN_MAX,
+            },
+            |_| false,
+            |(folder, _)| folder.delete_unless_used(),
+        );
     }
 
     fn measure_unused(&mut self, folder: &CacheFolder, earlier: Option<MeasuredSize>) -> u64 {

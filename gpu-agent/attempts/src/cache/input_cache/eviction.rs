@@ -146,8 +146,12 @@ impl Evictor {
 
     fn trim(&self, entries: Vec<StoredEntry>, need: DiskNeed) -> Vec<StoredEntry> {
         let limits = CacheLimits { bytes_max: self.bytes_max(), entries_max: ENTRIES_MAX };
-        let size = |entry: &StoredEntry| EntrySize { bytes: entry.bytes(), is_expired: false };
-        limits.trim(entries, size, |_| self.shortage(need) > 0, |entry| self.evict(entry.key))
+        limits.trim(
+            entries,
+            |entry| EntrySize { bytes: entry.bytes(), is_expired: false },
+            |_| self.shortage(need) > 0,
+            |entry| self.evict(entry.key),
+        )
     }
 
     /// The bytes that have to be freed. A missing inode counts as one block.
