@@ -322,7 +322,6 @@ impl World {
         loans(after).saturating_sub(loans(before)) as u64
     }
 
-    #[expect(clippy::too_many_lines, reason = "one line for each command")]
     fn count_command(&mut self, command: &Command, reply: &Reply, before: &State, after: &State) {
         let dropped = dropped(reply);
         self.coverage.add(Mark::PlansDropped, dropped);
