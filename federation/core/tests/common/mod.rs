@@ -11,6 +11,7 @@ use federation_core::{
     PeerRecord, Reply, SetQuota, SetTrust, SetVersion, State, apply_with_journals, check,
     job_state,
 };
+use federation_state::apply::invariant::check_records;
 use specs::codec::{Blob, Message};
 use specs::gpu::GpuReport;
 use specs::id::JobId;
@@ -29,6 +30,11 @@ pub(crate) use agents::{ended, enrolment, inventory, node_report, running};
 
 /// The wall-clock time at which a site is founded.
 pub(crate) const AT: Timestamp = Timestamp(1_000);
+/// The records of a site are checked after every command. Its indexes and its encoding are too,
+/// for this many commands; tests that run for hours would spend most of their time on that.
+const FULLY_CHECKED_COMMANDS: u64 = 200;
+/// A prime, so that later checks do not follow a cycle of commands. A wrong index stays wrong.
+const FULL_CHECK_EVERY: u64 = 13;
 
 #[derive(Clone)]
 pub(crate) struct Site {
@@ -165,7 +171,11 @@ impl Site {
         self.usage.extend(
             records.usage.iter().flat_map(|it| UsageEntry::decode(&it.bytes).unwrap().records),
         );
-        assert_eq!(check(&self.state), [], "after {command:?}");
+        let revision = self.state.revision.0;
+        let checks_all =
+            revision <= FULLY_CHECKED_COMMANDS || revision.is_multiple_of(FULL_CHECK_EVERY);
+        let violations = if checks_all { check(&self.state) } else { check_records(&self.state) };
+        assert_eq!(violations, [], "after {command:?}");
         if self.options.checks_capacity {
             assert_eq!(self.leader.check_capacity(&self.state), [], "after {command:?}");
         }

@@ -24,6 +24,14 @@ pub struct Violation {
 /// Lists all violated invariants. Linear in the state: for simulation and for tests.
 #[must_use]
 pub fn check(state: &State) -> Vec<Violation> {
+    let mut found = check_records(state);
+    indexes_match(state, &mut found);
+    found
+}
+
+/// As [`check`], without encoding the state and deriving its indexes again, which costs far more.
+#[must_use]
+pub fn check_records(state: &State) -> Vec<Violation> {
     let mut found = Vec::new();
     gpus_match_leases(state, &mut found);
     shares_match_leases(state, &mut found);
@@ -36,7 +44,6 @@ pub fn check(state: &State) -> Vec<Violation> {
     uids_have_one_account(state, &mut found);
     guest_bars_follow_the_policy(state, &mut found);
     requests_match_nodes(state, &mut found);
-    indexes_match(state, &mut found);
     found
 }
 
