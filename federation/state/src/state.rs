@@ -1,5 +1,5 @@
 //! The agreed state of a site: plain records in ordered tables. Nothing here reads a clock, and
-//! only [`crate::apply()`] changes the state.
+//! only [`crate::apply::apply`] changes the state.
 
 pub mod access;
 pub mod authority;

@@ -600,7 +600,7 @@ pub(crate) fn leases_in(directory: &Path) -> io::Result<Vec<LeaseId>> {
     Ok(leases)
 }
 
-/// See [`Attempts::is_nearly_full`].
+/// See `Attempts::is_nearly_full`.
 pub fn is_nearly_full(directory: &Path) -> bool {
     let Ok(disk) = rustix::fs::statvfs(directory) else { return false };
     let total = disk.f_blocks.saturating_mul(disk.f_frsize);

@@ -11,7 +11,7 @@
 //!   from a file that its user can read. Names in Podman's storage are never looked up.
 //! * Podman reuses any layer of its storage that a manifest names. So a pull gets a storage that
 //!   has only what was fetched with the same rights.
-//! * An image is not removed while a [`store::HeldImage`] of it exists in any process.
+//! * An image is not removed while a `HeldImage` of it exists in any process.
 //! * A password is in no file on a disk, no argument list and no environment.
 
 mod podman;

@@ -10,7 +10,7 @@
 //! clock begins or ends a reservation at the wrong time, but does nothing unsafe.
 //!
 //! # Invariants
-//! * Below [`SINCE`] nothing here is ever set.
+//! * Below `SINCE` nothing here is ever set.
 //! * During a reservation, no job of another account starts on its nodes. Before it, such a job
 //!   starts there only if its time limit ends it in time, so never without a limit.
 //! * No two reservations have a node at the same time.

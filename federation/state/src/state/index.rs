@@ -86,7 +86,7 @@ pub struct QueueEntry {
 }
 
 /// The key of a queued job. It sorts by priority (highest first), account, `should_start` and
-/// admission. [`federation_core::leader::queue::fair_share`] decides the order within a priority.
+/// admission. The leader's fair share decides the order within a priority.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueueKey {
     /// `PRIORITY_MAX` minus the priority.

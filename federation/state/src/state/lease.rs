@@ -158,7 +158,7 @@ impl Lease {
         self.events.as_ref()?.stall
     }
 
-    /// See [`LeaseEvents::saved_at`].
+    /// See `LeaseEvents::saved_at`.
     pub fn saved_at(&self) -> Timestamp {
         self.events.as_ref().map_or(Timestamp::ZERO, |events| events.saved_at)
     }

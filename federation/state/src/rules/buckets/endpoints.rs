@@ -74,7 +74,7 @@ fn allowed_countries(state: &State, job: &JobResidency) -> Result<Vec<Country>, 
     Ok(countries)
 }
 
-/// As [`resolve`], with the present rules of the task's data sets.
+/// As `resolve`, with the present rules of the task's data sets.
 pub fn resolve_task<'a>(state: &'a State, task: &BucketTask) -> Result<BucketAccess<'a>, Fault> {
     resolve(state, &task.account, &task.url, &allowed_countries(state, &task.residency)?)
 }
