@@ -19,6 +19,8 @@ pub struct SimpleCommand {
     pub redirections: Vec<Range<usize>>,
     /// It is part of a word of another command, as in `$(…)`.
     pub is_substituted: bool,
+    /// The words start no program: they are arithmetic, a pattern of `case`, or a function's name.
+    pub is_expression: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -136,18 +138,28 @@ impl<'a> ScriptLexer<'a> {
         self.advance(self.rest.find(|c| !accepts(c)).unwrap_or(self.rest.len()))
     }
 
-    /// Reads up to the bracket that closes an open one.
-    fn read_enclosed(&mut self, open: char, close: char) -> &'a str {
+    /// Reads up to the brace that closes `${`. Within double quotes, an apostrophe is a letter.
+    fn read_braced(&mut self, is_quoted: bool) -> &'a str {
+        let start = self.position();
         let mut depth = 1;
-        let inner = self.read_while(|c| {
-            depth += i32::from(c == open) - i32::from(c == close);
-            depth > 0
-        });
-        self.next_char();
-        inner
+        while let Some(c) = self.next_char() {
+            let after = self.position();
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            if depth == 0 {
+                return &self.script[start..after - 1];
+            }
+            if c == '"' || (c == '\'' && !is_quoted) {
+                self.read_while(|next| next != c);
+            } else if c != '\\' {
+                continue;
+            }
+            self.next_char();
+            self.mark(after, Context::Quoted);
+        }
+        &self.script[start..]
     }
 
-    fn skip_blanks(&mut self) {
+    fn skip_blanks(&mut self, end: Option<char>) {
         loop {
             self.read_while(|c| c == ' ' || c == '\t');
             if !self.skip("\\\n") {
@@ -157,7 +169,7 @@ impl<'a> ScriptLexer<'a> {
         }
         if self.skip("#") {
             let start = self.position();
-            self.read_while(|c| c != '\n');
+            self.read_while(|c| c != '\n' && (c != '`' || end != Some('`')));
             self.mark(start, Context::Comment);
         }
     }
@@ -171,15 +183,17 @@ impl<'a> ScriptLexer<'a> {
 
     fn read_commands(&mut self, end: Option<char>) {
         self.descend();
+        let mut open_cases = 0;
         loop {
             let command = self.read_command(end);
+            open_cases = command.open_cases_after(open_cases);
             let next = self.next_char();
-            // A parenthesis follows the name of a function and a pattern of `case`.
-            if next == end || !matches!(next, Some('(' | ')')) {
-                self.commands.push(command);
-            }
+            // Within `case`, a closing parenthesis ends a pattern.
+            let is_last = next.is_none() || (next == end && (open_cases == 0 || end != Some(')')));
+            let is_expression = !is_last && matches!(next, Some('(' | ')'));
+            self.commands.push(SimpleCommand { is_expression, ..command });
             match next {
-                _ if next.is_none() || next == end => break,
+                _ if is_last => break,
                 Some('(') => self.read_parenthesized(),
                 Some('\n') => self.skip_here_documents(),
                 _ => {}
@@ -188,11 +202,19 @@ impl<'a> ScriptLexer<'a> {
         self.depth -= 1;
     }
 
-    /// A second parenthesis begins arithmetic.
     fn read_parenthesized(&mut self) {
         let start = self.position();
-        if self.peek() == Some('(') {
-            self.read_enclosed('(', ')');
+        if let Some(expression) = self.rest.strip_prefix('(').and_then(arithmetic) {
+            let words = expression
+                .split_whitespace()
+                .map(|text| Word { text: text.to_owned(), ..Word::default() });
+            let command = SimpleCommand {
+                line: self.line,
+                words: words.collect(),
+                ..SimpleCommand::default()
+            };
+            self.commands.push(SimpleCommand { is_expression: true, ..command });
+            self.advance("(".len() + expression.len() + "))".len());
         } else {
             self.read_commands(Some(')'));
         }
@@ -209,7 +231,7 @@ impl<'a> ScriptLexer<'a> {
     }
 
     fn read_command(&mut self, end: Option<char>) -> SimpleCommand {
-        self.skip_blanks();
+        self.skip_blanks(end);
         let mut command = SimpleCommand { line: self.line, ..SimpleCommand::default() };
         loop {
             let operator = self.rest.trim_start_matches(|c: char| c.is_ascii_digit());
@@ -220,7 +242,7 @@ impl<'a> ScriptLexer<'a> {
             } else {
                 command.words.push(self.read_word(end));
             }
-            self.skip_blanks();
+            self.skip_blanks(end);
         }
     }
 
@@ -233,13 +255,13 @@ impl<'a> ScriptLexer<'a> {
             self.read_substitution(Self::read_parenthesized);
             return [operator.clone(), operator.end..self.position()];
         }
-        self.skip_blanks();
+        self.skip_blanks(end);
         if begins_document && self.skip("-") {
-            self.skip_blanks();
+            self.skip_blanks(end);
         }
         let target = self.read_word(end);
-        if begins_document && matches!(target.parts[..], [WordPart::Text(_)]) {
-            self.here_documents.push(target.text);
+        if begins_document && !target.parts.is_empty() {
+            self.here_documents.push(target.text.trim().to_owned());
         }
         [operator, target.span]
     }
@@ -299,7 +321,7 @@ impl<'a> ScriptLexer<'a> {
             return self.read_substitution(Self::read_parenthesized);
         }
         let expression = if self.skip("{") {
-            self.read_enclosed('{', '}')
+            self.read_braced(is_quoted)
         } else {
             self.read_while(is_name_char)
         };
@@ -317,6 +339,15 @@ impl<'a> ScriptLexer<'a> {
     }
 }
 
+impl SimpleCommand {
+    /// The number of `case` statements that are open after this command.
+    fn open_cases_after(&self, before: usize) -> usize {
+        let begun = self.words.windows(3).filter(|it| it[0].text == "case" && it[2].text == "in");
+        let has_ended = self.words.first().is_some_and(|word| word.text == "esac");
+        (before + begun.count()).saturating_sub(usize::from(has_ended))
+    }
+}
+
 impl Word {
     fn push(&mut self, part: WordPart, written: &str) {
         self.parts.push(part);
@@ -330,6 +361,16 @@ impl Word {
         last.push_str(text);
         self.text.push_str(text);
     }
+}
+
+/// The expression in a text that follows `((`. None unless `))` closes it, as with two subshells.
+fn arithmetic(text: &str) -> Option<&str> {
+    let mut depth = 1;
+    let (expression, rest) = text.split_at(text.find(|c| {
+        depth += i32::from(c == '(') - i32::from(c == ')');
+        depth == 0
+    })?);
+    rest.starts_with("))").then_some(expression)
 }
 
 fn ends_word(c: char, end: Option<char>) -> bool {

@@ -57,7 +57,8 @@ mod tests {
     use super::*;
 
     fn words(script: &str) -> Vec<Vec<String>> {
-        let outer = commands(script).into_iter().filter(|it| !it.is_substituted);
+        let outer =
+            commands(script).into_iter().filter(|it| !it.is_substituted && !it.is_expression);
         let texts = outer.map(|it| it.words.into_iter().map(|word| word.text).collect::<Vec<_>>());
         texts.filter(|words| !words.is_empty()).collect()
     }
@@ -79,6 +80,22 @@ mod tests {
     }
 
     #[test]
+    fn a_construct_ends_where_the_shell_ends_it() {
+        for script in [
+            "((a) || b); z",
+            "(( a = (1 << 3) )); z",
+            "(case $A in a) b;; esac; z)",
+            "a \"${b:-\"}\"}\" ${c#\\'} \"${d:-it's}\"; z",
+            "a `b # c`; z",
+            "a <<E\r\n'\r\nE\r\nz",
+            "a <<$E\n'\n$E\nz",
+        ] {
+            assert_eq!(words(script).last().unwrap(), &["z"], "{script}");
+        }
+        assert_eq!(words("((a) || b)"), [["a"], ["b"]]);
+    }
+
+    #[test]
     fn each_byte_has_its_context() {
         let letter = |context: Context| match context {
             Context::Code => '.',
@@ -89,6 +106,7 @@ mod tests {
         let shown = |script| contexts(script).into_iter().map(letter).collect::<String>();
         assert_eq!(shown(r"a 'b' \c $(d 'e') # f"), "...qq..q...nnnqqn..cc.");
         assert_eq!(shown("a \"b"), "...qq");
+        assert_eq!(shown("${a:-'b"), "......qq");
     }
 
     proptest::proptest! {

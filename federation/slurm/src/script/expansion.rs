@@ -41,7 +41,7 @@ pub(super) fn calls(text: &str, environment: &BTreeMap<String, String>) -> Vec<P
         bytes_left: EXPANDED_BYTES_MAX,
         calls: Vec::new(),
     };
-    for command in shell::commands(text) {
+    for command in shell::commands(text).iter().filter(|it| !it.is_expression) {
         expander.read(&command.words, command.line, NESTING_MAX);
     }
     expander.calls
@@ -73,7 +73,7 @@ impl Expander {
             }
         }
         if let Some(text) = evaluated_text(program, arguments).filter(|_| nesting > 0) {
-            for command in shell::commands(&text) {
+            for command in shell::commands(&text).iter().filter(|it| !it.is_expression) {
                 self.read(&command.words, line, nesting - 1);
             }
         }

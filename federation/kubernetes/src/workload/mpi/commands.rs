@@ -262,6 +262,7 @@ mod tests {
             ("sshd; sleep 2; echo 'a; sshd'; sleep 9d", ":; sleep 2; echo 'a; sshd'; exec true"),
             ("serve & sshd -D & wait", "serve & : & { wait $! || exit; exec true; }"),
             ("make; while :; do sleep 5; done", "make; while :; do exec true; done"),
+            ("((cd x && make) || exit 1); sshd -D", "((cd x && make) || exit 1); exec true"),
             ("mkdir /run/sshd /data; sshd -D", "mkdir /run/sshd /data; exec true"),
             ("cat <<'E' >a\nsshd '\nE\nsshd -D", "cat <<'E' >a\nsshd '\nE\nexec true"),
         ] {

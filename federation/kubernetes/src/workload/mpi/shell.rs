@@ -69,7 +69,8 @@ pub(super) fn commands(words: &[String]) -> Vec<ShellCommand<'_>> {
 }
 
 fn parse(script: &str) -> Vec<ShellCommand<'_>> {
-    let outer = shell::commands(script).into_iter().filter(|command| !command.is_substituted);
+    let outer =
+        shell::commands(script).into_iter().filter(|it| !it.is_substituted && !it.is_expression);
     outer.filter_map(|command| without_keywords(script, command)).collect()
 }
 

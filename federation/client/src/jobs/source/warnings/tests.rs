@@ -43,6 +43,8 @@ fn correct_jobs_get_no_warning() {
         (GANG, "ARGS=\"--main_process_port $MASTER_PORT\"\naccelerate launch $ARGS train.py"),
         (GANG, "deepspeed --no_ssh --node_rank $NODE_RANK train.py"),
         (GANG, "if [ \"$NODE_RANK\" = 0 ]; then mpirun ./solver; else sleep 1d; fi"),
+        (GANG, "if (( NODE_RANK == 0 )); then mpirun ./solver; else sleep 1d; fi"),
+        (GANG, "case $NODE_RANK in 0) mpirun ./solver;; esac"),
         (GANG, "mpirun --version; torchrun train.py"),
         (GANG, "bash scripts/pretrain.sh"),
         (GANG, "./run.sh"),
