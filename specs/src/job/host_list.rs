@@ -11,7 +11,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use crate::id::NAME_LEN_MAX;
 use crate::job::NODES_MAX;
+
+/// Most pairs of brackets in one entry. Each costs a step for every name.
+const BRACKETS_MAX: usize = 8;
 
 /// An inclusive range of numbers between the brackets of a list, such as `01-16` or `7`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +29,8 @@ struct NumberRange {
 impl NumberRange {
     fn parse(text: &str) -> Result<Self, &'static str> {
         let (low, high) = text.split_once('-').unwrap_or((text, text));
-        let (Ok(first), Ok(last), false) = (low.parse(), high.parse(), text.contains('+')) else {
+        let is_plain = !text.contains('+') && low.len() <= NAME_LEN_MAX;
+        let (Ok(first), Ok(last), true) = (low.parse(), high.parse(), is_plain) else {
             return Err("brackets hold numbers, as in [1-16] or [001-128,200]");
         };
         if first > last {
@@ -163,9 +168,13 @@ fn expand_entry(prefix: &str, entry: &str, hosts: &mut Vec<String>) -> Option<()
         hosts.push(format!("{prefix}{entry}"));
         return (hosts.len() <= NODES_MAX as usize).then_some(());
     }
-    // The innermost brackets, since those of an IPv6 address may surround them.
     let (head, after) = entry.split_once(']')?;
     let (before, ranges) = head.rsplit_once('[')?;
+    // Only the brackets of an IPv6 address may surround a range.
+    let is_nested = before.contains('[') && !(before.starts_with('[') && before.contains(':'));
+    if is_nested || entry.matches('[').count() > BRACKETS_MAX {
+        return None;
+    }
     for range in ranges.split(',') {
         for number in NumberRange::parse(range).ok()?.texts() {
             expand_entry(&format!("{prefix}{before}{number}"), after, hosts)?;

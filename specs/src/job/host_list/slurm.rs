@@ -87,7 +87,9 @@ mod tests {
     fn lists_are_expanded_in_order() {
         let hosts = expand_hosts("login,gpu[09-10,3].lab,10.0.[1-2].7").unwrap();
         assert_eq!(hosts, ["login", "gpu09.lab", "gpu10.lab", "gpu3.lab", "10.0.1.7", "10.0.2.7"]);
-        for list in ["", "n[1", "n[2-1]", "n[a]", "n[0-99999999]"] {
+        let deep = format!("n{}", "[1]".repeat(30_000));
+        let wide = format!("n[{}1]", "0".repeat(70_000));
+        for list in ["", "n[1", "n[2-1]", "n[a]", "n[0-99999999]", "n[[1-2]]", &deep, &wide] {
             assert!(expand_hosts(list).is_err(), "{list}");
         }
     }
