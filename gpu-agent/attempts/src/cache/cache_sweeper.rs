@@ -2,7 +2,8 @@
 //! earlier attempts. Each cache has its own limits, and knows how to measure and delete an entry.
 //!
 //! # Invariants
-//! * The least recently used entry goes first. One that cannot be deleted still counts.
+//! * The least recently used entry goes first, unless its cache spares it. One that
+//!   cannot be deleted still counts.
 //! * Each cache is swept on threads of its own, so shared storage that hangs stops no other cache.
 
 use std::sync::Arc;
@@ -19,6 +20,8 @@ const RETRY_PAUSE: Millis = Millis(1_000);
 pub(crate) struct CacheLimits {
     pub(crate) bytes_max: u64,
     pub(crate) entries_max: usize,
+    /// Many small entries do not displace a large one. Less than half the entries are spared.
+    pub(crate) spares_large_entries: bool,
 }
 
 /// What the limits need to know of an entry.
@@ -68,8 +71,8 @@ impl CacheLimits {
             if has_space && entries.len() <= self.entries_max {
                 break;
             }
-            // Many small entries do not displace a large one. Less than half the entries are spared.
-            let is_spared = has_space && size(oldest).bytes / 2 > bytes / entries.len() as u64;
+            let is_large = size(oldest).bytes / 2 > bytes / entries.len() as u64;
+            let is_spared = self.spares_large_entries && has_space && is_large;
             if !is_spared && evict(oldest) {
                 entries.remove(next);
             } else {
@@ -84,7 +87,8 @@ impl CacheLimits {
 mod tests {
     use super::*;
 
-    const LIMITS: CacheLimits = CacheLimits { bytes_max: 100, entries_max: 4 };
+    const LIMITS: CacheLimits =
+        CacheLimits { bytes_max: 100, entries_max: 4, spares_large_entries: false };
     /// The sizes that mark an entry as expired, and as in use.
     const EXPIRED: u64 = 1;
     const IN_USE: u64 = 41;
@@ -98,7 +102,7 @@ mod tests {
     fn the_oldest_entries_go_at_each_limit() {
         assert_eq!(kept(&[50, 30, 20], u64::MAX), [50, 30, 20]);
         assert_eq!(kept(&[50, 30, 21], u64::MAX), [30, 21]);
-        assert_eq!(kept(&[2, 3, 4, 5, 6], u64::MAX), [3, 4, 5, 6]);
+        assert_eq!(kept(&[80, 3, 4, 5, 6], u64::MAX), [3, 4, 5, 6]);
         assert_eq!(kept(&[50, 30, 20], 49), [20]);
         assert_eq!(kept(&[50, EXPIRED, 20], u64::MAX), [50, 20]);
     }

@@ -34,7 +34,8 @@ use crate::system::directory_tree::{self, DiskUsage};
 /// With the default terms, this covers a dead node's lease and the repair after it.
 const CACHED_SPAN: Millis = Millis(30 * 60_000);
 /// All attempts together also take no more space than is free.
-const LIMITS: CacheLimits = CacheLimits { bytes_max: u64::MAX, entries_max: 16 };
+const LIMITS: CacheLimits =
+    CacheLimits { bytes_max: u64::MAX, entries_max: 16, spares_large_entries: false };
 const SWEEP_INTERVAL: Millis = Millis(1_000);
 
 pub(super) struct FileCache {

@@ -95,7 +95,8 @@ impl FolderLimits {
             measured.push((folder, bytes));
         }
         let bytes_max = self.folder_bytes_max.saturating_mul(TOTAL_FACTOR);
-        let limits = CacheLimits { bytes_max, entries_max: FOLDERS_MAX };
+        let limits =
+            CacheLimits { bytes_max, entries_max: FOLDERS_MAX, spares_large_entries: false };
         limits.trim(
             measured,
             |(folder, bytes)| EntrySize {

@@ -145,7 +145,11 @@ impl Evictor {
     }
 
     fn trim(&self, entries: Vec<StoredEntry>, need: DiskNeed) -> Vec<StoredEntry> {
-        let limits = CacheLimits { bytes_max: self.bytes_max(), entries_max: ENTRIES_MAX };
+        let limits = CacheLimits {
+            bytes_max: self.bytes_max(),
+            entries_max: ENTRIES_MAX,
+            spares_large_entries: true,
+        };
         limits.trim(
             entries,
             |entry| EntrySize { bytes: entry.bytes(), is_expired: false },
