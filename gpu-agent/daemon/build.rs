@@ -1,5 +1,5 @@
 //! Sets `OUT_DIR` for the programs of this package, from which `src/emulator.rs` finds the
-//! emulator's library, and the search path that `src/engines/kubernetes/install.rs` relies on.
+//! emulator's library, and the search path that `kubernetes/install.rs` of the engines needs.
 //!
 //! `cargo check`, clippy and rustdoc link nothing, so that in a new clone there is no library for
 //! them to read. They get an empty file in its place, which the linker replaces before a program is

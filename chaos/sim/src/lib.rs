@@ -2,7 +2,7 @@
 //! with their controllers, nodes and tenants, built from the three cores only.
 //!
 //! ```text
-//!   tenants, operators ─▶ network ─▶ controllers ─▶ log ─▶ apply          federation-core
+//!   tenants, operators ─▶ network ─▶ controllers ─▶ log ─▶ apply          federation-state, -core
 //!                            ▲  frames, access: fabric-core
 //!                            ▼
 //!                         agents ─▶ supervisors ─▶ processes               gpu-agent-core

@@ -16,7 +16,7 @@
 //! * Settings that must be equal on all controllers are in the log. `controller.toml` configures
 //!   only this process.
 //!
-//! Deliberately absent: the meaning of commands and state (`federation-core`).
+//! Deliberately absent: the meaning of commands and state (`federation-state`).
 
 mod access;
 mod audit;

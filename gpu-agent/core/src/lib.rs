@@ -16,7 +16,7 @@
 //! * An ended attempt is remembered until the answer to a report of its end no longer lists it. So
 //!   a lease is never started twice.
 //!
-//! Deliberately absent: processes, files and devices (`gpu-agent-daemon`).
+//! Deliberately absent: processes, files and devices (`gpu-agent-attempts`, `gpu-agent-gpu`).
 #![no_std]
 
 extern crate alloc;

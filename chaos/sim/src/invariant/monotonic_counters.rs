@@ -1,6 +1,6 @@
 //! Monotonic counters never decrease: incarnations, epochs, id counters, and the peer revisions
 //! that were recorded and applied. Source: the invariants documented at these fields in
-//! `federation-core`.
+//! `federation-state`.
 
 use federation_core::State;
 

@@ -1,4 +1,4 @@
-//! Access control around the rules of `federation-core`: it turns connections into principals,
+//! Access control around the rules of `federation-state`: it turns connections into principals,
 //! records requests in the audit log, and makes removals take effect.
 
 pub(crate) mod audited;

@@ -1,4 +1,4 @@
-//! This controller's copy of the audit log. `federation-core` produces the entries.
+//! This controller's copy of the audit log. `federation-state` produces the entries.
 //!
 //! ```text
 //!   apply ─▶ Journal (memory) ─▶ DIR/audit/<number of the first entry>.log ─▶ file, syslog

@@ -10,6 +10,8 @@
 //!   a later version has added; the latest stands first.
 //! * The audit subject is what an entry of the audit log lists for the command. It is `Site` for
 //!   the site's settings, and for commands that only a leader proposes.
+//! * `apply` checks that the sender may see the account of `Jobs`, `job`, `Secret` and
+//!   `RegistryLogin`. For any other object that a tenant may change, extend `access::check_scope`.
 //!
 //! `apply.rs` reads the handlers, and `apply/access/subject.rs` the subjects. Their names resolve there.
 
