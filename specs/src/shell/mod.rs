@@ -95,15 +95,19 @@ mod tests {
         assert_eq!(words("((a) || b)"), [["a"], ["b"]]);
     }
 
-    #[test]
-    fn each_byte_has_its_context() {
-        let letter = |context: Context| match context {
+    /// One letter for the context of each byte.
+    fn shown(script: &str) -> String {
+        let letters = contexts(script).into_iter().map(|context| match context {
             Context::Code => '.',
             Context::Nested => 'n',
             Context::Quoted => 'q',
             Context::Comment => 'c',
-        };
-        let shown = |script| contexts(script).into_iter().map(letter).collect::<String>();
+        });
+        letters.collect()
+    }
+
+    #[test]
+    fn each_byte_has_its_context() {
         assert_eq!(shown(r"a 'b' \c $(d 'e') # f"), "...qq..q...nnnqqn..cc.");
         assert_eq!(shown("a \"b"), "...qq");
         assert_eq!(shown("${a:-'b"), "......qq");

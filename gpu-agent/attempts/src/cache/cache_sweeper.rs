@@ -93,8 +93,11 @@ mod tests {
     const EXPIRED: u64 = 1;
     const IN_USE: u64 = 41;
 
+    fn size(bytes: &u64) -> EntrySize {
+        EntrySize { bytes: *bytes, is_expired: *bytes == EXPIRED }
+    }
+
     fn kept(sizes: &[u64], free_bytes: u64) -> Vec<u64> {
-        let size = |bytes: &u64| EntrySize { bytes: *bytes, is_expired: *bytes == EXPIRED };
         LIMITS.trim(sizes.to_vec(), size, |bytes| bytes > free_bytes, |bytes| *bytes != IN_USE)
     }
 
