@@ -7,10 +7,12 @@ use alloc::vec::Vec;
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
 use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
 use specs::wire::notebook::NotebookSettingsChange;
 
 use super::folders::{await_inputs, collect_garbage, delete_of_job, pass_on_notebook};
 use crate::command::Reply;
+use crate::rules::files::copies::{all_folders, wanted_copies};
 use crate::rules::files::notebooks::{NotebookJob, jobs_of, key_of, series_of};
 use crate::rules::files::space::RESULT_KEPT;
 use crate::state::files::NotebookStart;
@@ -55,7 +57,11 @@ pub(super) fn handle_save(state: &mut State, id: JobId, at: Timestamp) {
     // The save of the previous start stays as a fallback, until its space is needed.
     let earlier = jobs[..position].iter().rev();
     let earlier = earlier.filter(|job| !job.record.checkpoints.is_empty() && !job.start.is_late);
-    let outdated: Vec<JobId> = earlier.skip(1).map(|job| job.id).collect();
+    // So does the latest one that survives the loss of a store.
+    let replicated = jobs[..=position].iter().rfind(|job| has_replicated_save(state, job));
+    let replicated = replicated.filter(|_| state.version >= ClusterVersion::V35).map(|job| job.id);
+    let outdated = earlier.skip(1).map(|job| job.id).filter(|job| Some(*job) != replicated);
+    let outdated: Vec<JobId> = outdated.collect();
     for job in outdated {
         if let Some(record) = state.agreed.job_files.get_mut(&job) {
             record.checkpoints.clear();
@@ -69,6 +75,12 @@ pub(super) fn handle_save(state: &mut State, id: JobId, at: Timestamp) {
         start.is_late = is_late;
     }
     pass_on_notebook(state, newest);
+}
+
+fn has_replicated_save(state: &State, job: &NotebookJob<'_>) -> bool {
+    let wanted = wanted_copies(state);
+    let mut saves = job.record.checkpoints.iter().filter(|_| !job.start.is_late);
+    saves.any(|save| all_folders(state, job.id, save, |folder| folder.stores.len() >= wanted))
 }
 
 fn has_begun(state: &State, job: &NotebookJob<'_>) -> bool {
