@@ -18,6 +18,7 @@ pub mod image;
 pub mod notebook;
 pub mod notify;
 pub mod output_files;
+pub mod output_rules;
 pub mod packed;
 pub mod pod;
 pub mod progress;

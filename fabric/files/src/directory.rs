@@ -41,6 +41,7 @@ pub struct Directory {
     rights: Option<Rights>,
     owners: Option<Owners>,
     pub(crate) skips_environments: bool,
+    skips_dot_files: bool,
 }
 
 /// The user ids that a directory's writer has.
@@ -66,6 +67,7 @@ impl Directory {
             rights: None,
             owners: None,
             skips_environments: false,
+            skips_dot_files: false,
         })
     }
 
@@ -81,15 +83,24 @@ impl Directory {
         Self { aliases, ..self }
     }
 
-    /// Makes a scan pass over these paths and all that is below them.
+    /// Makes a scan also pass over these paths and all that is below them.
     #[must_use]
-    pub fn with_hidden(self, paths: &[String]) -> Self {
-        Self { hidden: paths.to_vec(), ..self }
+    pub fn with_hidden(mut self, paths: &[String]) -> Self {
+        self.hidden.extend_from_slice(paths);
+        self
+    }
+
+    /// Makes a scan pass over names that begin with a dot, and over Python's bytecode caches.
+    #[must_use]
+    pub fn without_dot_files(self) -> Self {
+        Self { skips_dot_files: true, ..self }
     }
 
     #[must_use]
     pub fn is_hidden(&self, path: &[u8]) -> bool {
+        let mut names = path::components(path).filter(|_| self.skips_dot_files);
         self.hidden.iter().any(|hidden| path::below(path, hidden.as_bytes()).is_some())
+            || names.any(|name| name.starts_with(b".") || name == b"__pycache__")
     }
 
     /// For rights that can read any file: makes a scan skip the private entries of other owners.

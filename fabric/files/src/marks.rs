@@ -29,6 +29,8 @@ pub enum MarkKind {
     Saved,
     /// The node has deleted the entry that was restored or, with a label, saved then.
     Deleted,
+    /// The file is as it was in the job's inputs.
+    Input,
 }
 
 /// Where an entry comes from. Of two entries with one path, the first in this order counts.
@@ -38,11 +40,12 @@ pub(crate) enum Origin {
     Moved,
     Private,
     Restored,
+    Input,
     EarlierAttempt,
 }
 
-/// What any node of a gang has deleted.
-pub(crate) struct Deletions<'a>(BTreeSet<MarkTarget<'a>>);
+/// What any of some parts has deleted.
+pub struct Deletions<'a>(BTreeSet<MarkTarget<'a>>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct MarkTarget<'a> {
@@ -56,7 +59,8 @@ struct Mark<'a> {
 }
 
 impl MarkKind {
-    const ALL: [Self; 5] = [Self::Restored, Self::Private, Self::Moved, Self::Saved, Self::Deleted];
+    const ALL: [Self; 6] =
+        [Self::Restored, Self::Private, Self::Moved, Self::Saved, Self::Deleted, Self::Input];
 
     /// The entry that marks the path. The label of the restored checkpoint is empty.
     #[must_use]
@@ -72,6 +76,7 @@ impl MarkKind {
             Self::Moved => "moved",
             Self::Saved => "saved",
             Self::Deleted => "deleted",
+            Self::Input => "input",
         }
     }
 }
@@ -89,9 +94,16 @@ pub fn add(entries: &mut Vec<Entry>, marks: Vec<Entry>) {
 }
 
 impl<'a> Deletions<'a> {
-    pub(crate) fn of(parts: impl Iterator<Item = &'a [Entry]>) -> Self {
+    pub fn of(parts: impl Iterator<Item = &'a [Entry]>) -> Self {
         let deleted = parts.flat_map(marks_in).filter(|mark| mark.kind == MarkKind::Deleted);
         Self(deleted.map(|mark| mark.target).collect())
+    }
+
+    /// True if a node has deleted what it had restored at the path, or a directory above it.
+    #[must_use]
+    pub fn contains(&self, path: &[u8]) -> bool {
+        let mut keys = path::ancestors(path).chain([path]).map(key);
+        !self.0.is_empty() && keys.any(|key| self.0.contains(&MarkTarget { path: &key, label: "" }))
     }
 
     /// The origin of each entry of one part; none if another node has deleted it.
@@ -103,6 +115,7 @@ impl<'a> Deletions<'a> {
                 MarkKind::Restored => Origin::Restored,
                 MarkKind::Private => Origin::Private,
                 MarkKind::Moved => Origin::Moved,
+                MarkKind::Input => Origin::Input,
                 MarkKind::Saved if self.0.contains(&target) => {
                     outdated.insert(target.path);
                     continue;
@@ -119,7 +132,7 @@ impl<'a> Deletions<'a> {
         for (entry, place) in entries.iter().zip(&mut origins).rev() {
             let path = entry.path.0.as_slice();
             let origin = marked.get(key(path).as_str()).copied().unwrap_or(Origin::Written);
-            let is_restored = matches!(origin, Origin::Restored | Origin::Private);
+            let is_restored = matches!(origin, Origin::Restored | Origin::Private | Origin::Input);
             let is_deleted = path::ancestors(path).chain([path]).map(key).any(|key| {
                 outdated.contains(key.as_str())
                     || (is_restored && self.0.contains(&MarkTarget { path: &key, label: "" }))

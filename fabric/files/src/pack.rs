@@ -26,13 +26,13 @@ use crate::scan::{Skipped, reason_of};
 use crate::send::FolderSource;
 
 /// The mean size of a block of small files. A file of this size has blocks of its own.
-const SHARED_BLOCK_BYTES: u64 = 512 << 10;
+pub const SHARED_BLOCK_BYTES: u64 = 512 << 10;
 /// The mean number of entries in a listing block.
 const LISTED_PER_BLOCK: u64 = 2_048;
 
 /// A directory with its manifest.
 pub struct PackedFolder {
-    directory: Directory,
+    source: FileSource,
     manifest: Manifest,
     listing: Vec<Vec<u8>>,
     /// The files that have content, with the offset of each in the content of all.
@@ -48,6 +48,24 @@ struct PackedFile {
     path: Vec<u8>,
     start: u64,
     bytes: u64,
+    modified: u64,
+    digest: Option<Digest>,
+}
+
+struct FileSource {
+    directory: Directory,
+    /// Has files that are read instead of those with the same paths.
+    copies: Option<Directory>,
+}
+
+impl FileSource {
+    fn open_file(&self, path: &[u8]) -> io::Result<File> {
+        self.open_copy(path).map_or_else(|| self.directory.open_file(path), Ok)
+    }
+
+    fn open_copy(&self, path: &[u8]) -> Option<File> {
+        self.copies.as_ref()?.open_file(path).ok()
+    }
 }
 
 /// Consecutive entries with their digests and their content blocks.
@@ -71,12 +89,36 @@ impl PackedFolder {
     /// # Errors
     /// A file has changed or cannot be read to its end, or the folder is too large.
     pub fn of(directory: &Directory, entries: &[Entry]) -> Result<Self, Fault> {
+        Self::of_source(FileSource { directory: directory.clone(), copies: None }, entries, None)
+    }
+
+    /// For a directory that is being written. A file is read from `copies` if it is there. Any other
+    /// large file is not read if it has the same size and time in `earlier`.
+    ///
+    /// # Errors
+    /// As [`PackedFolder::of`].
+    pub fn with_copies(
+        directory: &Directory,
+        copies: Directory,
+        entries: &[Entry],
+        earlier: Option<&Self>,
+    ) -> Result<Self, Fault> {
+        let source = FileSource { directory: directory.clone(), copies: Some(copies) };
+        Self::of_source(source, entries, earlier)
+    }
+
+    fn of_source(
+        source: FileSource,
+        entries: &[Entry],
+        earlier: Option<&Self>,
+    ) -> Result<Self, Fault> {
         check_blocks(entries.iter().map(|it| it.bytes / BLOCK_BYTES_MAX as u64).sum())?;
-        let HashedEntries { listed, blocks, skipped } = hash_in_parallel(directory, entries)?;
+        let HashedEntries { listed, blocks, skipped } =
+            hash_in_parallel(&source, entries, earlier)?;
         let listing = listing_blocks(&listed);
         check_blocks((listing.len() + blocks.len()) as u64)?;
         Ok(Self {
-            directory: directory.clone(),
+            source,
             block_starts: starts(blocks.iter().map(|block| block.bytes.into())),
             manifest: Manifest {
                 listing: listing.iter().map(|it| BlockRef::of(it)).collect(),
@@ -99,6 +141,18 @@ impl PackedFolder {
         }
     }
 
+    /// The digest and the blocks of a file that has blocks of its own, if it is unchanged.
+    fn blocks_of(&self, entry: &Entry) -> Option<(Digest, &[BlockRef])> {
+        let position = self.files.binary_search_by(|it| it.path.cmp(&entry.path.0)).ok()?;
+        let PackedFile { start, bytes, modified, digest, .. } = self.files[position];
+        if bytes < SHARED_BLOCK_BYTES || bytes != entry.bytes || modified != entry.modified {
+            return None;
+        }
+        let first = self.block_starts.partition_point(|it| *it < start);
+        let end = self.block_starts.partition_point(|it| *it < start + bytes);
+        Some((digest?, &self.manifest.content[first..end]))
+    }
+
     /// The files from the one that has the byte at `start`.
     fn files_from(&self, start: u64) -> &[PackedFile] {
         &self.files[self.files.partition_point(|file| file.start + file.bytes <= start)..]
@@ -111,7 +165,7 @@ impl PackedFolder {
             let len = usize::try_from(file.bytes - offset).unwrap_or(usize::MAX).min(rest.len());
             let (piece, after) = rest.split_at_mut(len);
             let read =
-                self.directory.open_file(&file.path).and_then(|it| it.read_exact_at(piece, offset));
+                self.source.open_file(&file.path).and_then(|it| it.read_exact_at(piece, offset));
             read.map_err(|error| read_fault(&file.path, &error))?;
             rest = after;
         }
@@ -142,26 +196,31 @@ impl FolderSource for PackedFolder {
         };
         let start = self.block_starts[index];
         block::encode_with(self.manifest.content[index], |content| {
-            self.directory.with_own_rights(|_| self.read_content(start, content))
+            self.source.directory.with_own_rights(|_| self.read_content(start, content))
         })
     }
 }
 
 /// The shares of the threads end where a block ends, so the result does not depend on their number.
 /// A new thread has the rights of the calling one.
-fn hash_in_parallel(directory: &Directory, entries: &[Entry]) -> Result<HashedEntries, Fault> {
+fn hash_in_parallel(
+    source: &FileSource,
+    entries: &[Entry],
+    earlier: Option<&PackedFolder>,
+) -> Result<HashedEntries, Fault> {
     let share_min = entries.len().div_ceil(threads_for(entries.len()));
     thread::scope(|scope| {
         let mut threads = Vec::new();
         let mut rest = entries;
         while let Some(more) = rest.iter().skip(share_min).position(ends_block) {
             let (share, after) = rest.split_at(share_min + more + 1);
-            let thread = thread::Builder::new().spawn_scoped(scope, || hash(directory, share));
+            let thread =
+                thread::Builder::new().spawn_scoped(scope, move || hash(source, share, earlier));
             let Ok(thread) = thread else { break };
             threads.push(thread);
             rest = after;
         }
-        let last = hash(directory, rest);
+        let last = hash(source, rest, earlier);
         let shares = threads.into_iter().map(|it| it.join().unwrap_or_else(|it| resume_unwind(it)));
         let mut all = HashedEntries::default();
         for share in shares.chain([last]) {
@@ -174,13 +233,23 @@ fn hash_in_parallel(directory: &Directory, entries: &[Entry]) -> Result<HashedEn
     })
 }
 
-fn hash(directory: &Directory, entries: &[Entry]) -> Result<HashedEntries, Fault> {
+fn hash(
+    source: &FileSource,
+    entries: &[Entry],
+    earlier: Option<&PackedFolder>,
+) -> Result<HashedEntries, Fault> {
     let mut cutter = BlockCutter::default();
     let mut listed = Vec::with_capacity(entries.len());
     let mut skipped = Vec::new();
     for mut entry in entries.iter().cloned() {
-        if entry.kind == EntryKind::File {
-            match directory.open_file(&entry.path.0) {
+        let known = earlier.and_then(|it| it.blocks_of(&entry));
+        if let Some((digest, blocks)) = known.filter(|_| source.open_copy(&entry.path.0).is_none())
+        {
+            cutter.cut();
+            cutter.blocks.extend(blocks);
+            entry.digest = Some(digest);
+        } else if entry.kind == EntryKind::File {
+            match source.open_file(&entry.path.0) {
                 Ok(file) => entry.digest = Some(cutter.add_file(&file, &entry)?),
                 Err(error) => {
                     skipped.push(Skipped { path: entry.path.0, reason: reason_of(&error) });
@@ -258,9 +327,14 @@ fn packed_files(mut entries: Vec<Entry>) -> Vec<PackedFile> {
     entries.retain(|entry| entry.bytes > 0);
     let starts = starts(entries.iter().map(|entry| entry.bytes));
     let files = entries.into_iter().zip(starts);
-    files
-        .map(|(entry, start)| PackedFile { path: entry.path.0, start, bytes: entry.bytes })
-        .collect()
+    let files = files.map(|(Entry { path, bytes, modified, digest, .. }, start)| PackedFile {
+        path: path.0,
+        start,
+        bytes,
+        modified,
+        digest,
+    });
+    files.collect()
 }
 
 /// The offsets of consecutive pieces with these sizes.

@@ -238,7 +238,7 @@ fn is_skipped_environment(directory: &Directory, entry: &Entry, roots: &[String]
         && markers.iter().any(|it| directory.open_beneath(it, OFlags::PATH, Mode::empty()).is_ok())
 }
 
-fn status_of(parent: impl AsFd, path: &[u8]) -> Result<Statx, Errno> {
+pub(crate) fn status_of(parent: impl AsFd, path: &[u8]) -> Result<Statx, Errno> {
     let wanted = StatxFlags::BASIC_STATS | StatxFlags::BTIME;
     rustix::fs::statx(parent, os(path::name(path)), AtFlags::SYMLINK_NOFOLLOW, wanted)
 }
@@ -291,7 +291,7 @@ fn portable_target(
     })
 }
 
-fn nanos(time: StatxTimestamp) -> u64 {
+pub(crate) fn nanos(time: StatxTimestamp) -> u64 {
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
     seconds.saturating_mul(1_000_000_000).saturating_add(time.tv_nsec.into())
 }

@@ -1,6 +1,7 @@
 //! Joins the parts that the nodes of a gang have sent, and selects a path from them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
@@ -36,6 +37,8 @@ pub struct SelectedEntry {
     pub part: usize,
     /// Another node has its own, different entry at this path.
     pub is_private: bool,
+    /// The job has not changed this file of its inputs.
+    pub is_input: bool,
     /// The offset of a file in the content of its part.
     pub start: u64,
 }
@@ -54,6 +57,8 @@ struct Candidate<'a> {
     /// Its path below the selected one.
     rest: &'a [u8],
     part: usize,
+    /// The position of its attempt, counted from the latest.
+    age: usize,
     start: u64,
     origin: Origin,
 }
@@ -83,8 +88,7 @@ impl Selection {
     ) -> Result<Self, Fault> {
         let mut selected: BTreeMap<&[u8], SelectedEntry> = BTreeMap::new();
         let mut skipped_links = Vec::new();
-        for rivals in candidates(parts, earlier, from).chunk_by(|one, other| one.rest == other.rest)
-        {
+        for rivals in by_path(&candidates(parts, earlier, from)) {
             let rest = rivals[0].rest;
             // Its directory may have lost a conflict with a file or a link.
             if !rest.is_empty() && !is_directory(&selected, path::parent(rest), from) {
@@ -100,8 +104,9 @@ impl Selection {
                     rivals.iter().map(|it| it.entry.modified).max().unwrap_or_default();
             }
             let is_private = rivals.iter().any(|it| it.rivals(chosen));
-            let Candidate { part, start, .. } = *chosen;
-            selected.insert(rest, SelectedEntry { entry, part, is_private, start });
+            let Candidate { part, start, origin, .. } = *chosen;
+            let is_input = origin == Origin::Input;
+            selected.insert(rest, SelectedEntry { entry, part, is_private, is_input, start });
         }
         Ok(Self { entries: selected.into_values().collect(), skipped_links })
     }
@@ -121,7 +126,7 @@ pub fn current_entries<'a>(
     earlier: Option<&EarlierOutputs>,
 ) -> Vec<Vec<&'a Entry>> {
     let mut by_part = vec![Vec::new(); parts.len()];
-    for rivals in candidates(parts, earlier, b"").chunk_by(|one, other| one.rest == other.rest) {
+    for rivals in by_path(&candidates(parts, earlier, b"")) {
         for current in rivals.iter().filter(|it| it.is_own() || it.part == rivals[0].part) {
             by_part[current.part].push(current.entry);
         }
@@ -140,40 +145,66 @@ impl Candidate<'_> {
     }
 }
 
-/// Ordered by path, then by origin, and then by part.
+/// For each path, the candidates of the latest attempt that has it.
+fn by_path<'a, 'b>(all: &'a [Candidate<'b>]) -> impl Iterator<Item = &'a [Candidate<'b>]> {
+    let paths = all.chunk_by(|one, other| one.rest == other.rest);
+    paths.map(|rivals| &rivals[..rivals.partition_point(|it| it.age == rivals[0].age)])
+}
+
+/// The positions of the parts of each attempt, the latest first. The last range has the parts that
+/// only fill paths.
+fn attempts(count: usize, earlier: Option<&EarlierOutputs>) -> Vec<Range<usize>> {
+    let mut start = count.saturating_sub(earlier.map_or(0, |it| it.parts.len()));
+    let mut ranges = Vec::new();
+    ranges.push(0..start);
+    for size in earlier.iter().flat_map(|it| &it.attempt_sizes) {
+        let end = start.saturating_add(*size as usize).min(count);
+        ranges.push(start..end);
+        start = end;
+    }
+    ranges.push(start..count);
+    ranges
+}
+
+/// Ordered by path, then by age, then by origin, and then by part.
 fn candidates<'a>(
     parts: &[PartListing<'a>],
     earlier: Option<&EarlierOutputs>,
     from: &[u8],
 ) -> Vec<Candidate<'a>> {
-    let current = parts.len().saturating_sub(earlier.map_or(0, |it| it.parts.len()));
     let checkpoint = earlier.and_then(|it| it.checkpoint_path.as_deref());
-    let deletions = Deletions::of(parts[..current].iter().map(|listing| listing.entries));
+    let attempts = attempts(parts.len(), earlier);
     let mut all = Vec::new();
-    for (part, PartListing { entries, .. }) in parts.iter().enumerate() {
-        let origins = if part < current {
-            deletions.origins(entries)
-        } else {
-            entries.iter().map(|entry| earlier_origin(entry, checkpoint)).collect()
-        };
-        let starts = starts(entries.iter().map(|entry| entry.bytes));
-        for ((entry, start), origin) in entries.iter().zip(starts).zip(origins) {
-            if let Some(origin) = origin
-                && let Some(rest) = path::below(&entry.path.0, from)
-                && path::below(&entry.path.0, MARKS).is_none()
-            {
-                all.push(Candidate { entry, rest, part, start, origin });
+    for (age, range) in attempts.iter().enumerate() {
+        let later = Deletions::of(parts[..range.start].iter().map(|listing| listing.entries));
+        let own = Deletions::of(parts[range.clone()].iter().map(|listing| listing.entries));
+        for part in range.clone() {
+            let entries = parts[part].entries;
+            let origins = if age + 1 < attempts.len() {
+                own.origins(entries)
+            } else {
+                vec![Some(Origin::EarlierAttempt); entries.len()]
+            };
+            let starts = starts(entries.iter().map(|entry| entry.bytes));
+            for ((entry, start), origin) in entries.iter().zip(starts).zip(origins) {
+                if let Some(origin) = origin
+                    && let Some(rest) = path::below(&entry.path.0, from)
+                    && path::below(&entry.path.0, MARKS).is_none()
+                    && (age == 0 || outlasts_attempt(entry, checkpoint, &later))
+                {
+                    all.push(Candidate { entry, rest, part, age, start, origin });
+                }
             }
         }
     }
-    all.sort_by_key(|candidate| (candidate.rest, candidate.origin));
+    all.sort_by_key(|candidate| (candidate.rest, candidate.age, candidate.origin));
     all
 }
 
 /// Paths inside the checkpoint follow the checkpoint, so what a later attempt deletes stays deleted.
-fn earlier_origin(entry: &Entry, checkpoint: Option<&str>) -> Option<Origin> {
+fn outlasts_attempt(entry: &Entry, checkpoint: Option<&str>, later: &Deletions<'_>) -> bool {
     let inside = checkpoint.and_then(|it| path::below(&entry.path.0, it.as_bytes()));
-    inside.is_none().then_some(Origin::EarlierAttempt)
+    inside.is_none() && !later.contains(&entry.path.0)
 }
 
 /// Every node gets the first of equal entries, so that all see the same time.

@@ -24,6 +24,7 @@ use crate::fetch::RemoteFolder;
 use crate::manifest::{Entry, EntryKind, MODE_BITS};
 use crate::path;
 use crate::protocol::window::{BLOCKS_IN_FLIGHT_MAX, Window};
+use crate::scan::{nanos, status_of};
 use crate::select::{SelectedEntry, Selection};
 use resume::{ContentBlocks, open_partial, partial_path};
 
@@ -37,6 +38,9 @@ pub enum UnpackMode {
     /// Each file appears complete or not at all. A file that has the right content is not fetched,
     /// and a large file continues from the blocks that an interrupted run has written.
     Update,
+    /// As `Update`, but it fails rather than replace a file that has changed after this time, in
+    /// nanoseconds since 1970.
+    UpdateUntil(u64),
 }
 
 /// Consecutive content of a part.
@@ -223,7 +227,7 @@ async fn unpack_files(
     let blocks = ContentBlocks::of(&part.manifest);
     let starts = blocks.starts.clone();
     let pending = directory.run(move |directory| {
-        let resumes = mode == UnpackMode::Update;
+        let resumes = mode != UnpackMode::Fresh;
         let pending = files.into_iter().map(|selected| PendingFile {
             kept_bytes: if resumes { blocks.written_bytes(directory, &selected) } else { 0 },
             selected,
@@ -307,7 +311,7 @@ fn write_file(
 ) -> Result<(), Fault> {
     let entry = &file.selected.entry;
     let path = &entry.path.0;
-    let partial = (mode == UnpackMode::Update).then(|| partial_path(path));
+    let partial = (mode != UnpackMode::Fresh).then(|| partial_path(path));
     let written_at = partial.as_ref().unwrap_or(path);
     let target = match &partial {
         Some(partial) => open_partial(directory, partial, file.kept_bytes),
@@ -320,6 +324,10 @@ fn write_file(
             Err(Fault::new(FaultCode::InvalidArgument, message))
         }
         Ok(_) if partial.is_none() => Ok(()),
+        Ok(_) if matches!(mode, UnpackMode::UpdateUntil(it) if has_changed(directory, path, it)) => {
+            let message = format!("`{}` has changed during the copy", path::display(path));
+            Err(Fault::new(FaultCode::Conflict, message))
+        }
         Ok(_) => target
             .set_permissions(Permissions::from_mode(entry.mode))
             .and_then(|()| directory.rename(written_at, path))
@@ -334,6 +342,13 @@ fn write_file(
         let _ = directory.remove_file(written_at);
     }
     outcome
+}
+
+/// True if something at the path has changed after that time, in nanoseconds since 1970.
+#[must_use]
+pub fn has_changed(directory: &Directory, path: &[u8], since: u64) -> bool {
+    let status = directory.open_parent(path).ok().and_then(|it| status_of(it, path).ok());
+    status.is_some_and(|status| nanos(status.stx_ctime) > since)
 }
 
 fn has_content(file: &File) -> bool {

@@ -56,7 +56,7 @@ pub use federation_state::rules::files::copies::select_dropped_copies;
 pub use federation_state::rules::files::imports::imported_folders;
 pub use federation_state::rules::files::incomplete::{is_replaceable, needs_rerun};
 pub use federation_state::rules::files::inputs::{
-    check_home, check_source_jobs, inherit_residency, upload_placement,
+    check_home, check_source_jobs, inherit_residency, results_at, upload_placement,
 };
 pub use federation_state::rules::files::logs::{check_keeps_output, log_status};
 pub use federation_state::rules::files::mounts::resolve_mounts;

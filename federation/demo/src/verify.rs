@@ -492,6 +492,7 @@ mod tests {
         let node = |nth| NodeId::new(&format!("{}-{nth}", job.plan.name)).unwrap();
         JobView {
             id: job.id,
+            gaps: Vec::new(),
             nodes: (0..spec.nodes).map(node).collect(),
             spec: spec.into(),
             array_index: 0,

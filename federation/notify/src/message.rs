@@ -4,8 +4,10 @@ use federation_client::display::moment;
 use federation_client::documents::job::{cause_text, status_word};
 use specs::id::{AccountId, JobId, SiteId};
 use specs::job::notify::NotifyEvent;
+use specs::wire::client::Gap;
 use specs::wire::notification::{LowBudget, Recipient, WatchedJob, WatchedState};
 
+const GAP_EVENT: &str = "gap";
 const ARRAY_NOTE: &str = "\nThe other jobs of the array send no message of this kind.\n";
 
 specs::message! {
@@ -42,6 +44,16 @@ impl Notification {
             recipients: job.recipient.iter().cloned().collect(),
             job: Some(job.id()),
             account: Some(job.account.clone()),
+        }
+    }
+
+    /// The first gap of its kind.
+    pub(crate) fn of_gap(job: &WatchedJob, gap: &Gap) -> Self {
+        let message = Self::of_job(job, NotifyEvent::Fail, &format!("has a gap ({})", gap.kind));
+        Self {
+            id: format!("{}.{GAP_EVENT}.{}", job.id(), gap.kind),
+            event: GAP_EVENT.into(),
+            ..message
         }
     }
 
@@ -125,7 +137,11 @@ fn job_details(job: &WatchedJob) -> String {
         ("Last start", job.started_at.map(moment)),
         ("Ended", job.ended_at.map(moment)),
     ];
-    let lines = facts.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}\n", text?)));
+    let gaps = job.gaps.iter().map(|gap| ("Gap", Some(one_line(&gap.message))));
+    let lines = facts
+        .into_iter()
+        .chain(gaps)
+        .filter_map(|(name, text)| Some(format!("{name}: {}\n", text?)));
     format!("{}\nfederation job logs {}\n", String::from_iter(lines), job.id())
 }
 

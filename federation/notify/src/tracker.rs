@@ -1,7 +1,8 @@
 //! Derives messages from views of jobs, which may repeat and may skip states.
 //!
-//! A submission has a watch until all its jobs have ended. So one that was admitted up to `revision`
-//! and has no watch is over, and neither a clock nor a list of sent messages is needed.
+//! A submission has a watch until all its jobs have ended, and their files are stored. So one that
+//! was admitted up to `revision` and has no watch is over, and neither a clock nor a list of sent
+//! messages is needed.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,7 @@ use specs::codec::Blob;
 use specs::id::{AccountId, Epoch, Revision};
 use specs::job::notify::NotifyEvent;
 use specs::wire::agent::Cause;
+use specs::wire::client::Gap;
 use specs::wire::notification::{LowBudget, WatchedJob, WatchedJobsQuery, WatchedState};
 
 use crate::message::Notification;
@@ -36,6 +38,12 @@ specs::message! {
         /// The job that the last message describes: the first failed one, or else the first one.
         6 => example: Option<Box<WatchedJob>>,
         7 => account: Option<AccountId>,
+        /// The kinds of gaps that were reported.
+        2000 => gap_kinds: Vec<String>,
+        /// The elements that have ended, and whose results or exports may still get a gap.
+        2001 => transferring: Vec<u32>,
+        /// The end was reported, and the watch stays for those elements.
+        2002 => has_ended: bool,
     }
 }
 
@@ -49,6 +57,7 @@ impl Tracker {
     pub(crate) fn begin_listing(&mut self) -> WatchedJobsQuery {
         for watch in self.watches.values_mut() {
             watch.elements.retain(|_, state| *state != WatchedState::Active);
+            watch.transferring.clear();
         }
         let oldest = self.watches.keys().next().copied().unwrap_or(self.revision);
         WatchedJobsQuery {
@@ -85,10 +94,11 @@ impl Tracker {
         self.watches.retain(|admitted_in, watch| {
             let is_active = watch.elements.values().any(|state| *state == WatchedState::Active);
             let is_open = is_active || *admitted_in > revision;
-            if !is_open && !is_history {
+            let was_reported = std::mem::replace(&mut watch.has_ended, !is_open);
+            if !is_open && !is_history && !was_reported {
                 messages.extend(watch.end_message());
             }
-            is_open
+            is_open || !watch.transferring.is_empty()
         });
         messages
     }
@@ -126,11 +136,29 @@ impl Watch {
             self.requeued = job.requeued;
             messages.push(Notification::of_job(job, NotifyEvent::Requeue, "was queued again"));
         }
+        messages.extend(self.handle_gaps(job));
         messages
+    }
+
+    /// The message about a failure has the gaps too, and a user who cancels a job expects them.
+    fn handle_gaps(&mut self, job: &WatchedJob) -> Option<Notification> {
+        let is_wanted = NotifyEvent::Fail.is_in(job.notify) || NotifyEvent::End.is_in(job.notify);
+        if !is_wanted || matches!(job.state, WatchedState::Failed | WatchedState::Cancelled) {
+            return None;
+        }
+        let new = job.gaps.iter().find(|gap| !self.gap_kinds.contains(&gap.kind))?;
+        for Gap { kind, .. } in &job.gaps {
+            if !self.gap_kinds.contains(kind) {
+                self.gap_kinds.push(kind.clone());
+            }
+        }
+        Some(Notification::of_gap(job, new))
     }
 
     fn handle_state(&mut self, job: WatchedJob) {
         self.elements.insert(job.array_index, job.state);
+        self.transferring.retain(|index| *index != job.array_index);
+        self.transferring.extend(job.has_open_transfers.then_some(job.array_index));
         if job.state == WatchedState::Active {
             return;
         }

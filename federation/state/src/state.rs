@@ -85,7 +85,9 @@ pub use files::{
     FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
     StoredPart,
 };
-pub use job::{ATTEMPTS_MAX, Ended, Leased, PreemptedJobs, Preemption, Queued, RequestRecord};
+pub use job::{
+    ATTEMPTS_MAX, ArchivedGaps, Ended, Leased, PreemptedJobs, Preemption, Queued, RequestRecord,
+};
 pub use job::{Attempt, GoodputRecord, Job, JobPhase, Loan, StartWait};
 pub(crate) use lease::{FaultyGpu, LAPSED_MAX, Stall};
 pub use lease::{Lease, NodeAllocation, StopReason};

@@ -148,8 +148,14 @@ impl Forwarder {
             let of_kind = if is_result { &permits.results } else { &permits.others };
             let permit = of_kind.acquire().await;
             let mut sent = self.send(&queued.part).await;
+            let mut is_stored = sent.is_ok();
+            let lack = sent.as_ref().err().filter(|fault| fault.code == FaultCode::DiskFull);
+            if let Some(notice) = lack.and_then(|fault| queued.part.without_space(&fault.message)) {
+                sent = self.send(&notice).await;
+                is_stored = false;
+            }
             drop(permit);
-            if sent.is_ok() && losses < RESENDS_MAX && self.awaits_copy(&queued.part) {
+            if is_stored && losses < RESENDS_MAX && self.awaits_copy(&queued.part) {
                 sent =
                     await_second_copy(&self.store.env, || self.check_awaited(&queued.part)).await;
                 losses += u32::from(sent.is_err());
@@ -166,8 +172,7 @@ impl Forwarder {
                     if let Err(fault) = &sent {
                         tracing::info!(job = %sender.job, kind = %queued.part.kind, %fault, "its home refuses a part");
                     }
-                    // The job's next attempt may start from this checkpoint here.
-                    self.discard(&queued, sent.is_ok() && queued.part.kind == PartKind::Checkpoint);
+                    self.discard(&queued, sent.is_ok() && is_restored(&queued.part));
                     if self.finish_first(&sender) {
                         break;
                     }
@@ -308,6 +313,12 @@ impl Forwarder {
         }
         all
     }
+}
+
+/// True if the job's next attempt may start from the part here. Its next part also shares blocks.
+fn is_restored(part: &Part) -> bool {
+    let is_result = part.kind == PartKind::Result && part.has_restored && !part.has_exited;
+    is_result || matches!(part.kind, PartKind::Checkpoint | PartKind::Outputs)
 }
 
 fn path_of(number: u64) -> PathBuf {

@@ -20,6 +20,7 @@ mod history;
 mod mappings;
 mod notebook_folder;
 mod outbox;
+mod outputs;
 mod own_shard;
 mod prefetch;
 mod restored;
@@ -35,16 +36,19 @@ use std::sync::Arc;
 use fabric_daemon::beside;
 use fabric_files::fetch::Stores;
 use fabric_files::fetch::read_order::ReadOrder;
+use fabric_files::send::{Delivery, FolderSource, Progress};
 use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
 use fabric_quic::pool::Pool;
 use gpu_agent_core::KnownAttempt;
 use gpu_agent_machine::data_dir::config::Config;
-use specs::id::{LeaseId, NodeId, Revision};
+use specs::fault::{Fault, FaultCode};
+use specs::id::{LeaseId, NodeId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Launch, NodeOrders};
-use specs::wire::parts::{PENDING_MAX, PendingFiles, StoreAddress};
+use specs::wire::parts::{PENDING_MAX, Part, PendingFiles, SendingAttempt, StoreAddress};
 use specs::wire::prefetch::{CacheReport, LargeInput};
+use specs::wire::store::WriteRequest;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::cache::input_cache::{InputCache, InputCacheSetup};
@@ -54,6 +58,7 @@ use cache::FileCache;
 use collector::{Collector, CollectorOrders};
 use download::Download;
 use outbox::{Outbox, OutboxRecord};
+use outputs::sender::OutputSender;
 use prefetch::Prefetcher;
 use sender::Sender;
 
@@ -88,6 +93,31 @@ struct FileContext {
     result_permits: Arc<Semaphore>,
     /// Requests a report.
     wake: Arc<Notify>,
+}
+
+impl FileContext {
+    /// Returns what a store has taken: the part, or the notice that there is no space for it.
+    async fn send_part(
+        &self,
+        part: &Part,
+        source: Option<Arc<dyn FolderSource>>,
+    ) -> Result<Part, Fault> {
+        let sent = self.send_once(part, source).await;
+        let lack = sent.as_ref().err().filter(|fault| fault.code == FaultCode::DiskFull);
+        let Some(notice) = lack.and_then(|fault| part.without_space(&fault.message)) else {
+            return sent.map(|()| part.clone());
+        };
+        self.send_once(&notice, None).await.map(|()| notice)
+    }
+
+    async fn send_once(
+        &self,
+        part: &Part,
+        source: Option<Arc<dyn FolderSource>>,
+    ) -> Result<(), Fault> {
+        let write = &WriteRequest::of_part(part.clone());
+        self.stores.send_once(&Delivery { write, source, progress: &Progress::default() }).await
+    }
 }
 
 struct TrackedAttempt {
@@ -176,8 +206,11 @@ impl JobFiles {
             }
             let Some(tracked) = self.attempts.get(lease) else { continue };
             tracked.orders.send_if_modified(|current| {
-                let is_newer = order.snapshot > current.snapshot;
-                current.snapshot = current.snapshot.max(order.snapshot);
+                let SendingAttempt { snapshot, checkpoint_at, .. } = order.sending;
+                let is_newer =
+                    snapshot > current.snapshot || checkpoint_at != current.checkpoint_at;
+                current.snapshot = current.snapshot.max(snapshot);
+                current.checkpoint_at = checkpoint_at;
                 is_newer
             });
         }
@@ -199,6 +232,7 @@ impl JobFiles {
         if let Some(files) = &mut launch.files {
             files.inputs = Vec::new();
             files.checkpoint = Vec::new();
+            files.outputs.iter_mut().for_each(|outputs| outputs.parts = Vec::new());
         }
         let outboxes = self.attempts.values().map(|tracked| &tracked.outbox);
         let retaining = outboxes.filter(|it| retention::is_only_retaining(it)).cloned().collect();
@@ -264,12 +298,14 @@ impl JobFiles {
         let outbox = Arc::new(outbox);
         let (orders, receiver) = watch::channel(CollectorOrders::default());
         let context = self.context.clone();
+        let outputs = OutputSender::new(context.clone(), outbox.clone(), receiver.clone());
         let collector = Collector::new(context.clone(), outbox.clone(), receiver);
         let sender = Sender::new(context.clone(), outbox.clone());
         let shared = outbox.clone();
         self.context.env.spawn(async move {
             tokio::select! {
-                _ = futures::future::join(Box::pin(collector.run(is_adopted)), Box::pin(sender.run())) => {}
+                _ = futures::future::join(Box::pin(collector.run(is_adopted)), Box::pin(sender.run(&outputs))) => {}
+                () = Box::pin(outputs.run()) => {}
                 () = Box::pin(shared.sync_when_due(&context.env)) => {}
             }
             context.cache.add(&shared).await;
@@ -303,7 +339,7 @@ pub struct FileOrdersOfNode {
 
 struct SendOrder {
     known: KnownAttempt,
-    snapshot: Revision,
+    sending: SendingAttempt,
 }
 
 impl FileOrdersOfNode {
@@ -316,7 +352,7 @@ impl FileOrdersOfNode {
             };
             let known =
                 KnownAttempt { home: order.home.clone(), job: order.job, epoch: order.epoch };
-            attempts.insert(order.lease, SendOrder { known, snapshot: sending.snapshot });
+            attempts.insert(order.lease, SendOrder { known, sending: sending.clone() });
         }
         Self { stores: Some(files.stores.clone()), attempts, prefetch: files.prefetch.clone() }
     }

@@ -131,7 +131,8 @@ impl Allocation {
 
     /// When an attempt that starts now has to end.
     pub fn plan(&self, now: Instant, spec: &JobSpec) -> AllocationPlan {
-        let sends_files = spec.files.as_ref().is_some_and(|files| files.sends_files());
+        let sends_files = spec.files.as_ref().is_some_and(|files| files.sends_files())
+            || spec.output_rules().has_default_results;
         self.plan_with(now, spec.grace, if sends_files { DELIVERY_RESERVE } else { Millis::ZERO })
     }
 

@@ -55,7 +55,7 @@ fn matches_path(pattern: &str, names: &[&[u8]]) -> bool {
     matches_sequence(&parts, names, |part| *part == "**", |part, name| matches_name(part, name))
 }
 
-fn matches_name(pattern: &str, name: &[u8]) -> bool {
+pub(super) fn matches_name(pattern: &str, name: &[u8]) -> bool {
     matches_sequence(
         pattern.as_bytes(),
         name,

@@ -82,6 +82,7 @@ crate::message! {
         2 => array_index: Option<u32>,
     }
 
+    #[derive(Default)]
     pub struct CheckpointSpec {
         1 => path: String,
         /// The number of complete checkpoints that the home retains.
@@ -92,6 +93,8 @@ crate::message! {
         4 => logs: Vec<String>,
         /// Present for `restore: own`. Otherwise every node restores all shards.
         360 => own_restore: Option<OwnRestore>,
+        /// The next attempt does not get the job's outputs.
+        2000 => omits_outputs: bool,
     }
 
     /// Each node restores the shard of its rank, and the common files of the first shard.
@@ -114,6 +117,10 @@ crate::message! {
         900 => data: Vec<DataMount>,
         1010 => imports: Vec<BucketInput>,
         1011 => exports: Vec<BucketOutput>,
+        /// Without named outputs, the job has no default results either.
+        2000 => keeps_no_outputs: bool,
+        /// The number of the checkpoint that it continues from; zero for the last one.
+        2001 => from_checkpoint: u64,
     }
 }
 

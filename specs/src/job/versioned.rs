@@ -445,6 +445,30 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.expose.is_some(),
         reset: |spec| spec.expose = None,
     },
+    VersionedField {
+        name: "`spec.outputs: []`",
+        since: ClusterVersion::V35,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.files.as_ref().is_some_and(|files| files.keeps_no_outputs),
+        reset: |spec| spec.files.iter_mut().for_each(|files| files.keeps_no_outputs = false),
+    },
+    VersionedField {
+        name: "`spec.checkpoint.outputs`",
+        since: ClusterVersion::V35,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.files.as_ref().is_some_and(|files| files.omits_outputs()),
+        reset: |spec| {
+            let checkpoints = spec.files.iter_mut().flat_map(|files| &mut files.checkpoint);
+            checkpoints.for_each(|checkpoint| checkpoint.omits_outputs = false);
+        },
+    },
+    VersionedField {
+        name: "`--from-checkpoint`",
+        since: ClusterVersion::V35,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.files.as_ref().is_some_and(|files| files.from_checkpoint != 0),
+        reset: |spec| spec.files.iter_mut().for_each(|files| files.from_checkpoint = 0),
+    },
 ];
 
 impl JobSpec {

@@ -34,7 +34,11 @@ pub(super) fn files(raw: &RawSpec) -> Result<Option<Box<FileSpec>>, JobFileError
         files.data.push(DataMount { name, to: mount_path(to, path.key("to"))?, version: None });
     }
     files.checkpoint = raw.checkpoint.as_ref().map(checkpoint).transpose()?;
-    Ok((files != FileSpec::default()).then(|| Box::new(files)))
+    if files == FileSpec::default() {
+        return Ok(None);
+    }
+    files.keeps_no_outputs = raw.outputs.is_some() && files.outputs.is_empty();
+    Ok(Some(Box::new(files)))
 }
 
 impl RawInput {
@@ -106,6 +110,7 @@ fn checkpoint(raw: &RawCheckpoint) -> Result<CheckpointSpec, JobFileError> {
         is_sharded: raw.sharded.unwrap_or(false),
         logs: patterns(raw.logs.as_ref(), "spec.checkpoint.logs")?,
         own_restore: own_restore(raw)?,
+        omits_outputs: raw.outputs == Some(false),
     })
 }
 

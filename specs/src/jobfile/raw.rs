@@ -129,7 +129,8 @@ pub struct RawSpec {
     #[serde(default)]
     #[cfg_attr(test, schemars(length(max = job::files::PATHS_MAX)))]
     pub inputs: Vec<RawInput>,
-    /// Files and folders in the work folder that are sent home when the job ends.
+    /// Files and folders in the work folder that are sent home when the job ends. If absent, the
+    /// results of a job with a work folder are its new and changed files. `[]` keeps nothing.
     pub outputs: Option<super::outputs::RawOutputs>,
     /// Files that are sent home whenever the job touches `$SPILLWAY_CHECKPOINT_FILE`, and that its
     /// next attempt starts with.
@@ -171,6 +172,8 @@ pub struct RawCheckpoint {
     /// Patterns of files and folders in `path` that are copied as they are, even while the job
     /// writes to them. `*.log`, `*.csv`, `*.jsonl` and `*tfevents*` need no entry.
     pub logs: Option<OneOrMany>,
+    /// False if the next attempt does not get `spec.outputs`; true if absent.
+    pub outputs: Option<bool>,
 }
 
 /// Where and how often a job can resume from its checkpoints.

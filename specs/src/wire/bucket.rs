@@ -62,6 +62,8 @@ crate::message! {
         6 => key: String,
         /// The results to export, which other stores of the site may hold. None for an import.
         7 => export: Option<InputFiles>,
+        /// The job has lost files, so the export gets no completion marker.
+        2000 => is_incomplete: bool,
     }
 
     /// The totals are zero until they are known.

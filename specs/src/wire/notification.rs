@@ -7,7 +7,7 @@ use crate::codec::Blob;
 use crate::id::{AccountId, Epoch, JobId, Revision, SiteId, UserId};
 use crate::unit::Timestamp;
 use crate::usage::Budget;
-use crate::wire::client::NotifyChannel;
+use crate::wire::client::{Gap, NotifyChannel};
 use crate::wire::listing::{EventPosition, JobStatus};
 
 /// The limit of SMTP.
@@ -55,6 +55,9 @@ crate::message! {
         /// Absent if the submitter has lost its access to the job.
         15 => recipient: Option<Recipient>,
         16 => script_number: Option<u64>,
+        2000 => gaps: Vec<Gap>,
+        /// The job has ended, and its results or exports may still get a gap.
+        2001 => has_open_transfers: bool,
     }
 
     pub struct WatchedEventsQuery {

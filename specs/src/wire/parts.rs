@@ -8,8 +8,10 @@ use core::fmt;
 
 use super::output::LogSegment;
 use super::prefetch::{HostCache, LargeInput};
+use crate::codec::OrDefault;
 use crate::id::{AccountId, Epoch, JobId, KeyId, LeaseId, NodeId, Revision, SiteId, StoreId};
 use crate::job::files::{Digest, Folder};
+use crate::job::output_rules::OutputRules;
 use crate::unit::Timestamp;
 
 /// Longest label of a checkpoint, in bytes.
@@ -35,6 +37,9 @@ crate::enumeration! {
         5 => Snapshot = "snapshot",
         /// A segment of the tasks' output. It never waits in an outbox. Since `ClusterVersion::COPIES`.
         320 => Log = "log",
+        /// A copy of the outputs for the next attempt. It never waits in a node's outbox. Since
+        /// `ClusterVersion::V35`.
+        2000 => Outputs = "outputs",
     }
 }
 
@@ -72,6 +77,18 @@ crate::message! {
         /// The size of the attempt if the job is elastic, and otherwise zero. A home needs it only
         /// after a restore, for attempts that its backup lacks.
         1140 => nodes: u32,
+        /// The node has started with the files that the job's [`OutputRules`] restore. Such parts
+        /// from all nodes replace those of earlier attempts.
+        2000 => has_restored: bool,
+        /// A copy of the outputs was made after the attempt's end.
+        2001 => is_last: bool,
+        /// A result of a job that names no outputs.
+        2002 => is_default: bool,
+        /// For a result, one bit for each named output that does not exist on this node.
+        2003 => missing_outputs: Option<u64>,
+        /// A gap that only the node knows. For a default result, it arises if another attempt
+        /// follows.
+        2004 => loss: String,
     }
 
     /// Files of an attempt that a node or a store holds, and that are not at their home yet.
@@ -115,6 +132,9 @@ crate::message! {
         1 => parts: Vec<NodeFolder>,
         /// Their files at this path do not count.
         2 => checkpoint_path: Option<String>,
+        /// The number of parts of each of the first attempts. What one of them has deleted is
+        /// deleted from those before it. The remaining parts only fill paths.
+        2000 => attempt_sizes: Vec<u32>,
     }
 
     /// An input of an attempt: the path `from` in the union of the parts, placed at `to`.
@@ -139,6 +159,10 @@ crate::message! {
         /// A line for the attempt's standard error, if a newer checkpoint was lost or an input is
         /// incomplete. Empty below `ClusterVersion::COPIES`.
         300 => loss_notice: String,
+        /// This field and the next are absent below `ClusterVersion::V35`.
+        2000 => output_rules: OrDefault<OutputRules>,
+        /// The outputs that the attempt starts with.
+        2001 => outputs: Option<EarlierOutputs>,
     }
 
     /// An attempt on a node that sends files home.
@@ -146,6 +170,8 @@ crate::message! {
         1 => lease: LeaseId,
         /// The latest request for a snapshot; zero if there is none.
         2 => snapshot: Revision,
+        /// See [`SnapshotOrder::checkpoint_at`].
+        2000 => checkpoint_at: Timestamp,
     }
 
     /// The part of a node's orders that concerns files.
@@ -181,11 +207,14 @@ crate::message! {
         2 => node: NodeId,
     }
 
-    /// A home's request for a copy of the outputs of a running guest.
+    /// A home's requests for copies of the outputs of a running job.
     #[derive(Copy)]
     pub struct SnapshotOrder {
         1 => job: JobId,
         2 => request: Revision,
+        /// When the attempt saved its last complete checkpoint, or zero. When this changes, each
+        /// node sends the outputs that the next attempt gets.
+        2000 => checkpoint_at: Timestamp,
     }
 }
 
@@ -221,12 +250,15 @@ impl StartFiles {
             inputs: self.inputs.clone(),
             checkpoint,
             loss_notice: self.loss_notice.clone(),
+            output_rules: self.output_rules.clone(),
+            outputs: self.outputs.clone(),
         }
     }
 
     /// All folders that it names.
     pub fn folders(&self) -> impl Iterator<Item = &Folder> {
         let parts = self.inputs.iter().flat_map(InputFiles::all_parts);
+        let parts = parts.chain(self.outputs.iter().flat_map(|outputs| &outputs.parts));
         parts.map(|part| &part.folder).chain(&self.checkpoint)
     }
 
@@ -260,7 +292,25 @@ impl Part {
             is_unchanged: false,
             segment: None,
             nodes: 0,
+            has_restored: false,
+            is_last: false,
+            is_default: false,
+            missing_outputs: None,
+            loss: String::new(),
         }
+    }
+
+    /// What a holder sends instead of a part that no store has space for. None if it waits for space.
+    #[must_use]
+    pub fn without_space(&self, reason: &str) -> Option<Self> {
+        let gives_way =
+            self.is_default || matches!(self.kind, PartKind::Outputs | PartKind::Snapshot);
+        (gives_way && self.folder.is_some()).then(|| Self {
+            folder: None,
+            note: short_note(reason),
+            is_incomplete: true,
+            ..self.clone()
+        })
     }
 
     /// Check this before storing or using a received value.
@@ -273,7 +323,7 @@ impl Part {
         let fits_kind = match self.kind {
             PartKind::Checkpoint => self.folder.is_some(),
             PartKind::Discarded | PartKind::End => self.folder.is_none(),
-            PartKind::Result | PartKind::Snapshot => true,
+            PartKind::Result | PartKind::Snapshot | PartKind::Outputs => true,
             PartKind::Log => {
                 let described = self.segment.as_ref().zip(self.folder.as_ref());
                 described.is_some_and(|(segment, folder)| segment.describes(folder))
@@ -283,6 +333,7 @@ impl Part {
             && fits_kind
             && self.label.len() <= LABEL_BYTES_MAX
             && self.note.len() <= NOTE_BYTES_MAX
+            && self.loss.len() <= NOTE_BYTES_MAX
     }
 }
 

@@ -61,6 +61,7 @@ pub(crate) fn try_id() -> BucketTryId {
 
 pub(crate) fn order() -> BucketOrder {
     BucketOrder {
+        is_incomplete: true,
         id: try_id(),
         account: account(),
         server: BucketServer {

@@ -16,8 +16,9 @@ use specs::site::{GuestPolicy, Trust};
 use specs::usage::{RecordStatus, UsageKind};
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{
-    AuditDefectKind, BucketTaskState, DataState, GpuAllocation, GpuFitness, HashState, JobGroup,
-    JobState, KeyKind, NodeState, NotifyChannel, RecordLog, ResultState, UsageView, UserRole,
+    AuditDefectKind, BucketTaskState, DataState, GapKind, GpuAllocation, GpuFitness, HashState,
+    JobGroup, JobState, KeyKind, NodeState, NotifyChannel, RecordLog, ResultState, UsageView,
+    UserRole,
 };
 use specs::wire::endpoint::AbsenceKind;
 use specs::wire::engine::{AllocationPhase, Obstacle};
@@ -105,5 +106,6 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         PodSource,
         SetupPhase,
         GangKind,
+        GapKind,
     ]
 }

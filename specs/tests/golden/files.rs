@@ -1,20 +1,22 @@
 //! Messages about the files of jobs, and about stores.
 
-use specs::codec::Blob;
+use specs::codec::{Blob, OrDefault};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, Epoch, JobId, KeyId, LeaseId, Revision, StoreId};
 use specs::job::buckets::{BucketInput, BucketOutput, BucketUrl};
 use specs::job::files::{
     CheckpointSpec, Digest, FileSpec, Folder, FolderId, JobInput, OwnRestore, SourceJob, Upload,
 };
+use specs::job::output_rules::OutputRules;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::cached_copies::{
     CachedCopies, FolderGap, HostedAccount, HostedCopies, ObsoleteCopies, StoredCopies,
 };
 use specs::wire::client::{
-    BuiltInStoreEnrol, CheckpointView, DiscardedCheckpoint, JobFilesQuery, JobFilesView,
-    JobFilesViews, ResultState, SingleCopies, SoleFiles, StorageLimit, StoreEnrol, StoreEnrolled,
-    StoreOwner, StoreRemove, StoreRemoved, StoreView, StoreViews, UploadPrepare, UploadTarget,
+    BuiltInStoreEnrol, CheckpointView, DiscardedCheckpoint, Gap, GapKind, JobFilesQuery,
+    JobFilesView, JobFilesViews, ResultState, SingleCopies, SoleFiles, StorageLimit, StoreEnrol,
+    StoreEnrolled, StoreOwner, StoreRemove, StoreRemoved, StoreView, StoreViews, UploadPrepare,
+    UploadTarget,
 };
 use specs::wire::parts::{
     AbandonedAttempt, EarlierOutputs, FileOrders, InputFiles, NodeFolder, Part, PartKind,
@@ -38,7 +40,13 @@ const SPACE: StoreSpace = StoreSpace {
     guest_bytes_max: 10 << 40,
     idle_guest_bytes: 1 << 39,
 };
-const SENDING: SendingAttempt = SendingAttempt { lease: LeaseId(42), snapshot: Revision(92) };
+const SENDING: SendingAttempt = SendingAttempt {
+    lease: LeaseId(42),
+    snapshot: Revision(92),
+    checkpoint_at: Timestamp(1_780_000_000_015),
+};
+const OUTPUT_RULES: OutputRules =
+    OutputRules { has_default_results: true, restores_outputs: true, restores_streams: true };
 
 pub(crate) fn all() -> Vec<Sample> {
     let mut all = jobs();
@@ -63,6 +71,7 @@ fn jobs() -> Vec<Sample> {
         sample(&bucket_input()),
         sample(&bucket_output()),
         sample(&file_spec()),
+        sample(&OUTPUT_RULES),
     ]
 }
 
@@ -197,6 +206,7 @@ fn clients() -> Vec<Sample> {
         }),
         sample(&JobFilesQuery { text: "sweep".to_owned(), first_index: 7, wait: Millis(30_000) }),
         sample(&checkpoint_view()),
+        sample(&file_gap()),
         sample(&files_view()),
         sample(&JobFilesViews {
             revision: Revision(97),
@@ -242,6 +252,7 @@ fn checkpoint_spec() -> CheckpointSpec {
         is_sharded: true,
         logs: vec!["*.out".to_owned()],
         own_restore: Some(own_restore()),
+        omits_outputs: true,
     }
 }
 
@@ -271,6 +282,8 @@ pub(crate) fn file_spec() -> FileSpec {
         outputs: vec!["results".to_owned()],
         checkpoint: Some(checkpoint_spec()),
         continues: vec![job()],
+        keeps_no_outputs: true,
+        from_checkpoint: 4,
     }
 }
 
@@ -293,6 +306,11 @@ fn part() -> Part {
         nodes: 12,
         segment: Some(super::output::segment()),
         request: Revision(93),
+        has_restored: true,
+        is_last: true,
+        is_default: true,
+        missing_outputs: Some(2),
+        loss: "`results/pipe` was left out".to_owned(),
     }
 }
 
@@ -328,7 +346,11 @@ fn node_folder(digest_byte: u8) -> NodeFolder {
 }
 
 fn earlier_outputs() -> EarlierOutputs {
-    EarlierOutputs { parts: vec![node_folder(6)], checkpoint_path: Some("ckpt".to_owned()) }
+    EarlierOutputs {
+        parts: vec![node_folder(6)],
+        checkpoint_path: Some("ckpt".to_owned()),
+        attempt_sizes: vec![1],
+    }
 }
 
 fn input_files() -> InputFiles {
@@ -347,6 +369,8 @@ pub(crate) fn start_files() -> StartFiles {
         inputs: vec![input_files()],
         checkpoint: vec![folder(2)],
         loss_notice: "it was lost".to_owned(),
+        output_rules: OrDefault(OUTPUT_RULES),
+        outputs: Some(earlier_outputs()),
     }
 }
 
@@ -374,7 +398,7 @@ fn abandoned() -> AbandonedAttempt {
 }
 
 pub(crate) fn snapshot_order() -> SnapshotOrder {
-    SnapshotOrder { job: job(), request: Revision(93) }
+    SnapshotOrder { job: job(), request: Revision(93), checkpoint_at: Timestamp(1_780_000_000_016) }
 }
 
 fn page() -> InventoryPage {
@@ -472,7 +496,12 @@ fn checkpoint_view() -> CheckpointView {
         saved_at: Timestamp(1_780_000_000_013),
         parts: vec![node_folder(2)],
         note: "n1: `ckpt/pipe` is a socket, a pipe or a device".to_owned(),
+        number: 4,
     }
+}
+
+pub(crate) fn file_gap() -> Gap {
+    Gap::new(GapKind::MissingOutput, "`results` does not exist")
 }
 
 fn files_view() -> JobFilesView {
@@ -495,6 +524,9 @@ fn files_view() -> JobFilesView {
         down_stores: vec![address()],
         earlier: Some(earlier_outputs()),
         buckets: vec![super::buckets::task_view()],
+        gaps: vec![file_gap()],
+        has_default_results: true,
+        continues: Some(JobId(6)),
     }
 }
 

@@ -46,6 +46,8 @@ fn recipient() -> Recipient {
 
 fn job() -> WatchedJob {
     WatchedJob {
+        gaps: vec![super::files::file_gap()],
+        has_open_transfers: true,
         status: JobStatus {
             id: JobId(7),
             state: JobState::Finished,

@@ -545,6 +545,7 @@ pub(crate) fn attempt_view() -> client::AttemptView {
 
 pub(crate) fn job_view() -> client::JobView {
     client::JobView {
+        gaps: vec![files::file_gap()],
         id: job(),
         spec: spec(),
         array_index: 2,
@@ -594,6 +595,7 @@ pub(crate) fn client_jobs() -> Vec<Sample> {
         sample(&client::JobSet { text: "train".to_owned(), time_limit: Millis(259_200_000) }),
         sample(&client::JobAttempt { job: job(), epoch: Epoch(2) }),
         sample(&client::JobRestart {
+            from_checkpoint: 4,
             attempts: vec![client::JobAttempt { job: job(), epoch: Epoch(2) }],
         }),
         sample(&client::JobsRestarted { jobs: vec![job_view()] }),

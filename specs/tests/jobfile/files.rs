@@ -41,7 +41,10 @@ fn inputs_outputs_and_checkpoint_are_parsed() {
             is_sharded: true,
             logs: Vec::new(),
             own_restore: None,
+            omits_outputs: false,
         }),
+        keeps_no_outputs: false,
+        from_checkpoint: 0,
     };
     assert_eq!(files, expected);
 }

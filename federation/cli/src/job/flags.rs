@@ -135,9 +135,13 @@ pub(crate) struct JobFlags {
     #[arg(long = "input", id = "bucket_input", value_name = "[PATH=]URL")]
     inputs: Vec<String>,
     /// Files and folders in the working directory to keep when the job ends, for `job cp`;
-    /// `PATH=s3://BUCKET/KEY` also copies one to a bucket; may be repeated
+    /// `PATH=s3://BUCKET/KEY` also copies one to a bucket; may be repeated [default for a job with
+    /// a work folder: its new and changed files]
     #[arg(long, value_delimiter = ',', value_name = "PATH[=URL]")]
     outputs: Vec<String>,
+    /// Keep no files when the job ends
+    #[arg(long, conflicts_with = "outputs")]
+    no_outputs: bool,
     /// Show a data set from `data push` read-only at PATH in the working directory; without PATH, only its residency rules apply; may be repeated
     #[arg(long, value_name = "NAME[:PATH]")]
     data: Vec<String>,
@@ -145,6 +149,12 @@ pub(crate) struct JobFlags {
     /// `$SPILLWAY_CHECKPOINT_FILE`
     #[arg(long, value_name = "PATH")]
     checkpoint: Option<String>,
+    /// The number of checkpoints to keep, for --from-checkpoint [default: 1]
+    #[arg(long, value_name = "N")]
+    checkpoint_keep: Option<u64>,
+    /// Do not send the outputs with each checkpoint; the next attempt starts without them
+    #[arg(long)]
+    no_checkpoint_outputs: bool,
     /// Files in the checkpoint's folder that may change at any time, besides `*.log`, `*.csv`, `*.jsonl` and `*tfevents*`; may be repeated
     #[arg(long, value_name = "PATTERN")]
     checkpoint_log: Vec<String>,
@@ -331,7 +341,7 @@ impl JobFlags {
         let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
         spec.inputs.retain(|old| !inputs.iter().any(|new| new.replaces(old)));
         spec.inputs.extend(inputs);
-        if !self.outputs.is_empty() {
+        if !self.outputs.is_empty() || self.no_outputs {
             spec.outputs = Some(RawOutputs::from_flags(&self.outputs));
         }
         if self.data.iter().any(|text| is_url(text) || data_entry(text).name.contains(['=', '@'])) {
@@ -350,6 +360,12 @@ impl JobFlags {
         if !self.checkpoint_log.is_empty() {
             let logs = OneOrMany::Many(self.checkpoint_log.clone());
             checkpoint_of(spec, "logs")?.logs = Some(logs);
+        }
+        if self.checkpoint_keep.is_some() {
+            checkpoint_of(spec, "keep")?.keep = self.checkpoint_keep;
+        }
+        if self.no_checkpoint_outputs {
+            checkpoint_of(spec, "outputs")?.outputs = Some(false);
         }
         if self.checkpoint_sharded {
             checkpoint_of(spec, "sharded")?.sharded = Some(true);
@@ -381,7 +397,7 @@ impl JobFlags {
             spec.run.workdir = absolute(workdir, "spec.run.workdir")?;
         }
         let has_files = !spec.inputs.is_empty()
-            || spec.outputs.is_some()
+            || (spec.outputs.is_some() && !self.no_outputs)
             || spec.checkpoint.is_some()
             || spec.data.iter().any(|entry| entry.to.is_some());
         let workdir = if has_files { ".".to_owned() } else { spec.run.workdir.clone() };
@@ -445,6 +461,8 @@ impl JobFlags {
             "spec.inputs" => ("--upload", self.upload.as_deref().and_then(as_url).is_some()),
             "spec.outputs" => ("--outputs", !self.outputs.is_empty()),
             "spec.checkpoint.path" => ("--checkpoint", self.checkpoint.is_some()),
+            "spec.checkpoint.keep" => ("--checkpoint-keep", self.checkpoint_keep.is_some()),
+            "spec.checkpoint.outputs" => ("--no-checkpoint-outputs", self.no_checkpoint_outputs),
             "spec.checkpoint.logs" => ("--checkpoint-log", !self.checkpoint_log.is_empty()),
             "spec.checkpoint.sharded" => ("--checkpoint-sharded", self.checkpoint_sharded),
             "spec.checkpoint.restore" => {

@@ -72,6 +72,7 @@ impl Input {
 /// the `--` of a command. Flags after a job file remain flags. A pipe can be read only once, so it
 /// is not examined here.
 pub(crate) fn mark_operands(mut line: Vec<OsString>) -> Vec<OsString> {
+    line = with_fetch_folder(&line).unwrap_or(line);
     let Some(first) = first_operand(&line) else { return line };
     let path = Path::new(&line[first]);
     if path == Path::new("-") {
@@ -87,6 +88,15 @@ pub(crate) fn mark_operands(mut line: Vec<OsString>) -> Vec<OsString> {
         line.insert(first, "--".into());
     }
     line
+}
+
+/// Keeps clap from taking the script or the job file after `--fetch` for the flag's folder.
+fn with_fetch_folder(line: &[OsString]) -> Option<Vec<OsString>> {
+    let position = line.iter().position(|word| word == "--fetch")?;
+    line.get(position + 1).filter(|next| *next == "-" || Path::new(next).is_file())?;
+    let mut changed = line.to_vec();
+    changed[position] = "--fetch=.".into();
+    (first_operand(&changed)? == position + 1).then_some(changed)
 }
 
 pub(crate) fn is_script_file(path: &Path) -> bool {

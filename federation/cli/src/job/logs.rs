@@ -6,7 +6,7 @@ use federation_client::jobs::logs::LogStreams;
 use federation_client::jobs::logs::follow::Follower;
 use federation_client::jobs::logs::{self, Selection, Tasks, one_of};
 use federation_client::jobs::show::select;
-use federation_client::jobs::wait::find;
+use federation_client::jobs::wait::{CompletedJobs, find};
 use federation_terminal::app::App;
 use federation_terminal::error::Outcome;
 use federation_terminal::output::Console;
@@ -26,6 +26,9 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Outcome<()> {
     }
     let mut client = app.client()?;
     let view = one_of(select(&mut client, &args.job).await?, args.index, &args.job)?;
+    if args.all_attempts {
+        logs::read_earlier(&mut client, &mut Console, &view, selection).await?;
+    }
     logs::read(&mut client, &mut Console, &view, selection, args.epoch.map(Epoch)).await?;
     client.close().await;
     Ok(())
@@ -38,25 +41,33 @@ async fn follow(app: &App, args: &LogsArgs, selection: Selection) -> Outcome<()>
     let finding = async {
         let jobs = find(&mut client, &args.job).await;
         let view = jobs.and_then(|jobs| one_of(jobs, args.index, &args.job));
-        let job = view.and_then(|view| selection.check(&view).map(|()| view.id));
+        let job = view.and_then(|view| selection.check(&view).map(|()| view));
         job.map_err(|failure| wait::no_job(app, failure, Method::JobLogs))
     };
-    let job = wait::with_deadline(app, begun, &resume, finding).await?;
-    to_end(app, begun, client, Follower { job, selection, only: args.epoch.map(Epoch) }).await
+    let view = wait::with_deadline(app, begun, &resume, finding).await?;
+    if args.all_attempts {
+        logs::read_earlier(&mut client, &mut Console, &view, selection).await?;
+    }
+    let follower = Follower { job: view.id, selection, only: args.epoch.map(Epoch) };
+    to_end(app, begun, client, follower).await?.map_or(Ok(()), |ends| wait::exit_as(&ends))
 }
 
-/// Prints the first task's output until the job ends, and exits with the job's code. `--timeout`
-/// counts from `begun`.
+/// Prints the first task's output until the job ends. `--timeout` counts from `begun`.
 pub(crate) async fn follow_to_end(
     app: &App,
     begun: Instant,
     client: Client,
     job: JobId,
-) -> Outcome<()> {
+) -> Outcome<Option<CompletedJobs>> {
     to_end(app, begun, client, Follower { job, selection: Selection::FIRST, only: None }).await
 }
 
-async fn to_end(app: &App, begun: Instant, mut client: Client, follower: Follower) -> Outcome<()> {
+async fn to_end(
+    app: &App,
+    begun: Instant,
+    mut client: Client,
+    follower: Follower,
+) -> Outcome<Option<CompletedJobs>> {
     let resume = format!("federation job logs -f {}", follower.job);
     let following = async {
         let ends = Box::pin(follower.to_end(&mut client, &mut Console)).await;
@@ -64,7 +75,7 @@ async fn to_end(app: &App, begun: Instant, mut client: Client, follower: Followe
     };
     let ends = wait::with_deadline(app, begun, &resume, following).await?;
     client.close().await;
-    ends.map_or(Ok(()), |ends| wait::exit_as(&ends))
+    Ok(ends)
 }
 
 #[derive(Debug, Args)]
@@ -92,4 +103,7 @@ pub(crate) struct LogsArgs {
     /// Which attempt of a restarted job, as in the column EPOCH of `job show` [default: the last]
     #[arg(long, value_name = "N")]
     pub(crate) epoch: Option<u32>,
+    /// Print the output of all attempts, the first one first
+    #[arg(long, conflicts_with_all = ["epoch", "tail"])]
+    pub(crate) all_attempts: bool,
 }

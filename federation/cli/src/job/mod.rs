@@ -6,6 +6,7 @@ mod check;
 mod cost;
 mod dependencies;
 mod describe;
+mod fetch;
 mod files;
 mod flags;
 pub(crate) mod input;

@@ -20,9 +20,12 @@ pub(crate) struct JobRerunArgs {
     /// A job name, number, id or id prefix; `sweep[3]` or `sweep[3-9]` for elements of an array
     #[arg(value_name = "JOB")]
     text: String,
-    /// Continue from the last checkpoint of the job, which must have ended
+    /// Continue from the last checkpoint and the outputs of the job, which must have ended
     #[arg(long)]
     resume: bool,
+    /// Continue from this kept checkpoint: its number or label in `job show`, or `previous`
+    #[arg(long, value_name = "NAME", requires = "resume")]
+    from_checkpoint: Option<String>,
     /// Leave out its dependencies (`spec.after`)
     #[arg(long, conflicts_with = "after")]
     no_after: bool,
@@ -65,6 +68,9 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
     }
     let start = if args.resume { RerunStart::Checkpoint } else { RerunStart::Beginning };
     let mut plan = rerun::plan(&mut client, &args.text, &shown, spec, start).await?;
+    if let Some(name) = &args.from_checkpoint {
+        rerun::select_checkpoint(&mut client, &args.text, &mut plan, name).await?;
+    }
     if args.same_after {
         for job in &mut plan.jobs {
             job.spec.after.0.bindings.clone_from(&original.after.bindings);

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use federation_client::display::span;
-use federation_client::jobs::restart::restart;
+use federation_client::jobs::restart::restart_from;
 use federation_terminal::app::App;
 use federation_terminal::error::Outcome;
 use federation_terminal::options::FormatArgs;
@@ -17,13 +17,22 @@ pub(crate) struct RestartArgs {
     /// Restart only this attempt, so that the command is safe to repeat [default: the current one]
     #[arg(long, value_name = "N")]
     epoch: Option<u32>,
+    /// Start the next attempt from this kept checkpoint: its number or label in `job show`, or `previous`
+    #[arg(long, value_name = "NAME")]
+    from_checkpoint: Option<String>,
     #[command(flatten)]
     format: FormatArgs,
 }
 
 pub(crate) async fn run(app: &App, args: RestartArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let jobs = restart(&mut client, &args.job, args.epoch.map(Epoch)).await?;
+    let jobs = restart_from(
+        &mut client,
+        &args.job,
+        args.epoch.map(Epoch),
+        args.from_checkpoint.as_deref(),
+    )
+    .await?;
     client.close().await;
     app.output(args.format).list(&jobs, None)?;
     if let Some(job) = jobs.iter().find(|job| job.state == JobState::Stopping) {

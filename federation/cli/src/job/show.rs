@@ -178,6 +178,7 @@ pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
         ("Finished", moment(job.finished_at)),
         ("On partition", spec.on_partition.to_string()),
     ];
+    details.extend(job.gaps.iter().map(|gap| ("Gap", gap.message.clone())));
     details.extend(image_rows(job));
     details.extend(job_files::work_folder_row(job));
     if let Some(endpoint) = &job.endpoint {

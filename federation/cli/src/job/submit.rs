@@ -24,7 +24,7 @@ use specs::wire::client::{JobSubmit, JobSubmitted};
 use super::flags::JobFlags;
 use super::input::{self, Input};
 use super::session::interactive;
-use super::{cost, dependencies, logs, wait};
+use super::{cost, dependencies, fetch, logs, wait};
 
 /// The default name of an interactive job.
 const INTERACTIVE_NAME: &str = "interactive";
@@ -77,6 +77,8 @@ pub(crate) async fn submit(
     mut inputs: Vec<Input>,
 ) -> Outcome<()> {
     check(args, &inputs)?;
+    let target =
+        args.fetch.as_deref().map(|folder| fetch::prepare(folder, &mut inputs)).transpose()?;
     let output = app.output(args.format);
     let uploads = PendingUploads::scan(inputs.iter().map(|input| &input.spec), &Console)?;
     if !args.yes {
@@ -101,10 +103,13 @@ pub(crate) async fn submit(
     };
     if args.follow {
         note(&format!("submitted {first}"));
-        return logs::follow_to_end(app, begun, client.within(federation_client::BUDGET), first)
-            .await;
+        let client = client.within(federation_client::BUDGET);
+        let ends = logs::follow_to_end(app, begun, client, first).await?;
+        let Some(ends) = ends else { return Ok(()) };
+        let fetched = fetch::copy_results(app, target.as_ref(), &ends).await;
+        return wait::exit_as(&ends).and(fetched);
     }
-    if !args.wait {
+    if !args.waits() {
         client.close().await;
         return Ok(());
     }
@@ -120,13 +125,17 @@ pub(crate) async fn submit(
     let ends = wait::with_deadline(app, begun, &resume, work).await?;
     let output = output.at(client.env().clock.wall());
     client.close().await;
-    wait::conclude(output, &ends)
+    let fetched = fetch::copy_results(app, target.as_ref(), &ends).await;
+    wait::conclude(output, &ends).and(fetched)
 }
 
 /// Refuses flags that need a single job when there are several.
 fn check(args: &SubmitArgs, inputs: &[Input]) -> Outcome<()> {
     if inputs.len() > 1 && args.follow {
         return Err(for_one_job("--follow", inputs.len()));
+    }
+    if inputs.len() > 1 && args.fetch.is_some() {
+        return Err(for_one_job("--fetch", inputs.len()));
     }
     if inputs.len() > 1 && args.request_id.is_some() {
         return Err(for_one_job("--request-id", inputs.len()));
@@ -196,7 +205,7 @@ async fn submit_one(
     if !remarks.is_empty() {
         note(&format!("note: {}", remarks.join("; ")));
     }
-    if !args.wait && !args.follow {
+    if !args.waits() && !args.follow {
         print_submitted(output, &request, &done).map_err(|failure| unprinted(failure, &request))?;
     }
     Ok(done.jobs)
@@ -305,7 +314,7 @@ pub(crate) struct RunArgs {
     #[arg(required_unless_present = "interactive", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub(crate) files: Vec<OsString>,
     /// Wait for GPUs, and open a shell, or run the command after `--`. The job ends with it
-    #[arg(long, short = 'i', conflicts_with_all = ["wait", "follow", "array", "request_id"])]
+    #[arg(long, short = 'i', conflicts_with_all = ["wait", "follow", "fetch", "array", "request_id"])]
     pub(crate) interactive: bool,
     #[command(flatten)]
     pub(crate) submit: SubmitArgs,
@@ -321,6 +330,10 @@ pub(crate) struct SubmitArgs {
     /// Stream the job's output, and exit with the job's exit code
     #[arg(long, conflicts_with = "wait")]
     pub(crate) follow: bool,
+    /// Wait, and copy the job's results into this folder. A file that has changed there since the
+    /// submission stays as it is [default: the current folder]
+    #[arg(long, value_name = "DIR", num_args = 0..=1, default_missing_value = ".", value_hint = ValueHint::DirPath)]
+    pub(crate) fetch: Option<PathBuf>,
     /// Allow an upload of more than 10 GiB or 200,000 files
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
@@ -329,4 +342,10 @@ pub(crate) struct SubmitArgs {
     pub(crate) request_id: Option<RequestId>,
     #[command(flatten)]
     pub(crate) format: FormatArgs,
+}
+
+impl SubmitArgs {
+    fn waits(&self) -> bool {
+        self.wait || self.fetch.is_some()
+    }
 }

@@ -79,6 +79,13 @@ pub(crate) fn abort(app: &App, failure: impl Into<Failure>, resume: &str) -> Fai
     }
 }
 
+/// Reports that the results of a job that has ended could not be copied.
+pub(crate) fn abort_copy(app: &App, failure: ClientError, resume: &str) -> Failure {
+    output::failure(&failure.into(), app.terminal());
+    note_foreign_exit_code(&format!("the results are not copied; continue with: {resume}"));
+    Failure::Exit(EXIT_NOT_THE_JOB)
+}
+
 /// Reports that no job was found, and that the exit code is therefore not a job's.
 pub(crate) fn no_job(app: &App, failure: ClientError, method: Method) -> Failure {
     let failure = Failure::from(failure);

@@ -32,6 +32,9 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
             if job.state.is_terminal() && !job.reason.is_empty() && !is_explained {
                 raw_note(&format!("  {}\n", job.reason));
             }
+            for gap in &job.gaps {
+                raw_note(&clean_lines(&format!("  gap: {}\n", gap.message)));
+            }
             if let Some(results) = results {
                 raw_note(&format!("  {results}\n"));
             }

@@ -10,7 +10,7 @@ use specs::id::RequestId;
 use specs::job::elastic::ElasticSize;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{Cause, JobEndpoint};
-use specs::wire::client::{AttemptView, JobState, JobSubmitted, JobView};
+use specs::wire::client::{AttemptView, Gap, JobState, JobSubmitted, JobView};
 use specs::wire::image::PullProgress;
 use specs::wire::listing::JobStatus;
 
@@ -70,6 +70,20 @@ pub fn host_text(job: &JobView) -> String {
         return format!("{host} (heard {} ago)", display::span(job.remote_age));
     }
     host
+}
+
+/// The reason in a list of jobs, with the first gap.
+pub fn with_gaps(reason: &str, gaps: &[Gap]) -> String {
+    let Some(first) = gaps.first() else { return reason.to_owned() };
+    let further =
+        if gaps.len() > 1 { format!(" (and {} more)", gaps.len() - 1) } else { String::new() };
+    let is_repeated = reason.is_empty() || first.message.starts_with(reason);
+    let before = if is_repeated { String::new() } else { format!("{reason}; ") };
+    format!("{before}gap: {}{further}", first.message)
+}
+
+pub fn gap_warning(name: &str, gap: &Gap) -> String {
+    format!("warning: {name} has a gap: {}", gap.message)
 }
 
 /// How the attempt ended, and which job preempted it.
@@ -148,6 +162,8 @@ document! {
         state: &'static str = state_word(job),
         /// The reason for the state; may be empty.
         reason: String = job.reason.clone(),
+        /// What its stored files lack; usually empty.
+        gaps: Vec<GapDocument> = each(&job.gaps),
         /// Why it or its last attempt ended, such as `exit` or `node`; null if none is known.
         cause: Option<&'static str> = cause_text(job.cause_number),
         /// The next step; empty for a job that runs or has ended.
@@ -277,6 +293,7 @@ impl Listed for JobView {
 
     fn row(&self, now: Timestamp) -> Vec<Item> {
         let cell_style = match (self.state, self.exit_code) {
+            (JobState::Finished, Some(0)) if !self.gaps.is_empty() => CellStyle::Busy,
             (JobState::Finished, Some(0)) => CellStyle::Good,
             (JobState::Finished, _) => CellStyle::Bad,
             (state, _) => state_style(state),
@@ -290,7 +307,7 @@ impl Listed for JobView {
             Item::of(self.spec.gpus()),
             Item::of(self.epoch),
             Item::of(age(self.submitted_at, now)),
-            Item::of(&self.reason),
+            Item::of(with_gaps(&self.reason, &self.gaps)),
         ]
     }
 
@@ -300,6 +317,16 @@ impl Listed for JobView {
 
     fn json(&self) -> Value {
         to_json(JobDocument::from(self))
+    }
+}
+
+document! {
+    /// Something that the stored files of a job lack.
+    pub struct GapDocument(gap: &Gap) {
+        /// `lost-files`, `missing-output`, `unstored-results`, `unstored-checkpoint` or
+        /// `failed-export`.
+        kind: String = gap.kind.clone(),
+        message: String = gap.message.clone(),
     }
 }
 

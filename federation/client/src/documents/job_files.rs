@@ -32,13 +32,16 @@ pub(crate) fn export(files: &FileSpec, spec: &mut Value) {
     if !inputs.is_empty() {
         spec["inputs"] = inputs.into();
     }
-    if !files.outputs.is_empty() {
+    if !files.outputs.is_empty() || files.keeps_no_outputs {
         spec["outputs"] = files.outputs.iter().map(|path| output_entry(files, path)).collect();
     }
     if let Some(it) = &files.checkpoint {
         spec["checkpoint"] = json!({ "path": it.path, "keep": it.keep, "sharded": it.is_sharded });
         if !it.logs.is_empty() {
             spec["checkpoint"]["logs"] = it.logs.clone().into();
+        }
+        if it.omits_outputs {
+            spec["checkpoint"]["outputs"] = false.into();
         }
         if let Some(own) = &it.own_restore {
             spec["checkpoint"]["restore"] = "own".into();
@@ -84,7 +87,8 @@ pub fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
         let sharded = if it.is_sharded { ", sharded" } else { "" };
         let own = if it.own_restore.is_some() { ", restore own" } else { "" };
         let logs = if it.logs.is_empty() { "" } else { ", logs " };
-        format!("{}, keep {}{sharded}{own}{logs}{}", it.path, it.keep, it.logs.join(" "))
+        let omitted = if it.omits_outputs { ", without outputs" } else { "" };
+        format!("{}, keep {}{sharded}{own}{omitted}{logs}{}", it.path, it.keep, it.logs.join(" "))
     });
     let continued = match files.continues.as_slice() {
         [] => String::new(),
@@ -93,7 +97,7 @@ pub fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
     };
     let rows = [
         ("Inputs", uploads.chain(imports).chain(results).collect::<Vec<_>>().join("\n")),
-        ("Outputs", outputs.join(", ")),
+        ("Outputs", if files.keeps_no_outputs { "none".into() } else { outputs.join(", ") }),
         ("Checkpoint", checkpoint.unwrap_or_default()),
         ("Continues", continued),
     ];
@@ -113,13 +117,18 @@ pub fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
         rows.push(("Results", format!("{state}{size}{}", after_colon(&view.result_note))));
     }
     rows.extend(view.buckets.iter().map(task_row));
-    if let Some(CheckpointView { epoch, label, saved_at, parts, note }) = view.checkpoints.last() {
+    if let Some(CheckpointView { epoch, label, saved_at, parts, note, .. }) =
+        view.checkpoints.last()
+    {
         let label = if label.is_empty() { String::new() } else { format!("`{label}`, ") };
         let text = format!("{label}{} of attempt {epoch} ({})", moment(*saved_at), size(parts));
         rows.push(("Last checkpoint", text));
         if !note.is_empty() {
             rows.push(("Not in checkpoint", note.clone()));
         }
+    }
+    if view.checkpoints.len() > 1 {
+        rows.push(("Kept checkpoints", kept_text(view)));
     }
     if let Some(DiscardedCheckpoint { epoch, saved_at, reason }) = &view.lost_checkpoint {
         rows.push((
@@ -137,6 +146,23 @@ pub fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
         rows.push(("Discarded earlier", text));
     }
     rows
+}
+
+/// The names and the times of the job's checkpoints, the oldest first.
+pub(crate) fn kept_text(view: &JobFilesView) -> String {
+    let kept = checkpoint_names(view).into_iter().zip(&view.checkpoints);
+    Vec::from_iter(kept.map(|(name, it)| format!("{name} ({})", moment(it.saved_at)))).join(", ")
+}
+
+/// A sharded checkpoint has its label as its name, and any other has its number.
+pub(crate) fn checkpoint_names(view: &JobFilesView) -> Vec<String> {
+    let names = (1..).zip(&view.checkpoints).map(|(position, checkpoint)| {
+        if checkpoint.label.is_empty() {
+            return checkpoint.number.max(position).to_string();
+        }
+        checkpoint.label.clone()
+    });
+    names.collect()
 }
 
 /// A note for a job whose work folder had different paths. Checkpoints often record that path.
@@ -210,6 +236,8 @@ document! {
         /// The number of the attempt that saved it.
         epoch: u32 = checkpoint.epoch.0,
         label: String = checkpoint.label.clone(),
+        /// Counts the job's checkpoints from 1; zero at a site of an earlier release.
+        number: u64 = checkpoint.number,
         /// Milliseconds since 1970.
         saved_ms: Option<u64> = moment_ms(checkpoint.saved_at),
         bytes: u64 = bytes(&checkpoint.parts),

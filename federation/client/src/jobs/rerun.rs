@@ -14,6 +14,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{JobFilesQuery, JobFilesView, JobView};
 use specs::wire::method::rpc;
 
+use super::files::checkpoints::{for_one_job, number_of};
 use super::show::ShownJobs;
 use crate::documents::job;
 use crate::{Client, ClientError, ClientResult};
@@ -75,6 +76,20 @@ pub async fn plan(
     Ok(RerunPlan { jobs, note })
 }
 
+/// Lets the job of a plan that resumes start from the checkpoint with that name.
+pub async fn select_checkpoint(
+    client: &mut Client,
+    text: &str,
+    plan: &mut RerunPlan,
+    name: &str,
+) -> ClientResult<()> {
+    let [job] = plan.jobs.as_mut_slice() else { return Err(for_one_job(text)) };
+    let files = job.spec.files.as_mut().filter(|files| files.continues.len() == 1);
+    let files = files.ok_or_else(|| for_one_job(text))?;
+    files.from_checkpoint = number_of(client, files.continues[0], name).await?;
+    Ok(())
+}
+
 /// A hold and a start time belong to one submission.
 pub fn clear_start(spec: &mut JobSpec) {
     if let Some(script) = &mut spec.script {
@@ -112,8 +127,8 @@ fn check_ended(jobs: &[JobView]) -> ClientResult<()> {
         .with_hint(format!("wait for it, or use `federation job restart {}`", active.id)))
 }
 
-/// For each job that can be continued, the job that has the checkpoint: itself, or else the one that
-/// it has continued.
+/// For each job that can be continued, the job that has its files: itself, or else the one that it
+/// has continued. A site of version 35 finds the checkpoint of a job that has only outputs.
 async fn checkpoint_sources(
     client: &mut Client,
     text: &str,
@@ -129,9 +144,13 @@ async fn checkpoint_sources(
         }
         if !view.checkpoints.is_empty() || view.awaits_checkpoint {
             sources.insert(view.job, view.job);
-        } else if let Some(before) = files.continues.get(view.array_index as usize)
-            && has_checkpoint(client, *before).await?
-        {
+            continue;
+        }
+        let Some(before) = files.continues.get(view.array_index as usize) else { continue };
+        let is_followed = client.require_version(ClusterVersion::V35, "outputs").await.is_ok();
+        if let Some(holder) = view.continues.filter(|_| is_followed) {
+            sources.extend(has_checkpoint(client, holder).await?.then_some((view.job, view.job)));
+        } else if has_checkpoint(client, *before).await? {
             sources.insert(view.job, *before);
         }
     }
@@ -210,6 +229,7 @@ fn selector(jobs: &[JobView]) -> Option<String> {
 fn continuing(mut spec: JobSpec, jobs: &[JobView], sources: &BTreeMap<JobId, JobId>) -> JobSpec {
     let Some(files) = &mut spec.files else { return spec };
     files.continues.clear();
+    files.from_checkpoint = 0;
     if jobs.iter().any(|job| sources.contains_key(&job.id)) {
         let by_index: BTreeMap<_, _> = jobs.iter().map(|job| (job.array_index, job.id)).collect();
         files.continues.extend(by_index.values().map(|id| sources.get(id).unwrap_or(id)));

@@ -104,7 +104,7 @@ pub async fn all_complete(client: &mut Client, ids: &[JobId]) -> ClientResult<Co
             Box::pin(notices.during(client.clone(), &view, ended(client, view.clone()))).await?,
         );
     }
-    let result_problems = Box::pin(results::wait_for(client, &jobs, &mut notices)).await?;
+    let result_problems = Box::pin(results::wait_for(client, &mut jobs, &mut notices)).await?;
     Ok(CompletedJobs { jobs, result_problems })
 }
 

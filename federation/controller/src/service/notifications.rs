@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use federation_core::{ChangedObject, State, low_budget, sender_channel, watched_job};
+use federation_core::{ChangedObject, State, job_view, low_budget, sender_channel, watched_job};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, JobId};
@@ -48,10 +48,12 @@ pub(crate) async fn events(
     let cut_at = changes.get(EXAMINED_MAX - 1).map(|change| change.position);
     // A view must not be older than its change, and the log may be ahead of the confirmed state.
     let state = shared.group.state();
-    let ids = BTreeSet::from_iter(changes.iter().filter_map(|change| match change.object {
+    let mut ids = BTreeSet::from_iter(changes.iter().filter_map(|change| match change.object {
         ChangedObject::Job(id) => Some(id),
         ChangedObject::Node(_) => None,
     }));
+    let blocked = shared.with_leader(|leader, now| leader.jobs_with_blocked_files(now))?;
+    ids.extend(blocked.iter().filter(|id| state.jobs.contains(*id)).take(EXAMINED_MAX));
     if ids.iter().filter(|id| !state.jobs.contains(*id)).count() > LOOKUPS_MAX {
         return Ok(WatchedEvents::default());
     }
@@ -63,7 +65,15 @@ pub(crate) async fn events(
             archived = shared.group.archived_job(id).await.map_err(|it| archive_fault(&it))?;
         }
         let job = state.jobs.get(&id).or(archived.as_ref());
-        jobs.extend(job.and_then(|job| watched_job(&state, job, at)));
+        let Some((job, mut watched)) = job.and_then(|it| Some((it, watched_job(&state, it, at)?)))
+        else {
+            continue;
+        };
+        if blocked.contains(&id) {
+            watched.gaps = shared
+                .with_leader(|leader, now| job_view(&state, job, Some((leader, now))).gaps)?;
+        }
+        jobs.push(watched);
     }
     let archived = cut_at.is_none().then_some(confirmed.archived);
     Ok(WatchedEvents { next: cut_at.or(Some(end)), jobs, archived })

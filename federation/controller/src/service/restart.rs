@@ -26,13 +26,18 @@ pub(crate) async fn restart(
     }
     let state = shared.confirm().await?;
     state.version.require(ClusterVersion::REPAIRS, "restarting a job")?;
+    if args.from_checkpoint != 0 {
+        state.version.require(ClusterVersion::V35, "selecting a checkpoint")?;
+    }
     let mut commands = Vec::new();
     for attempt in &args.attempts {
         let found = lookup::find_by_id(shared, request, &state, attempt.job).await?;
         if found.archived {
             check_restart(&state, &found.job, attempt.epoch)?;
         }
-        commands.push(Command::RestartJob(RestartJob { job: attempt.job, epoch: attempt.epoch }));
+        let from_checkpoint = args.from_checkpoint;
+        let restart = RestartJob { job: attempt.job, epoch: attempt.epoch, from_checkpoint };
+        commands.push(Command::RestartJob(restart));
     }
     let outcomes = audited::agree(shared, request, commands).await?;
     let state = shared.group.state();

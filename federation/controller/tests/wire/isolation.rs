@@ -102,7 +102,8 @@ fn probes(job: JobId) -> Vec<Probe> {
         tail_lines: 0,
         reads_stores: false,
     };
-    let restart = JobRestart { attempts: vec![JobAttempt { job, epoch: Epoch(1) }] };
+    let restart =
+        JobRestart { attempts: vec![JobAttempt { job, epoch: Epoch(1) }], from_checkpoint: 0 };
     let mut probes = vec![
         Probe { method: Method::JobWait, body: wait.encode() },
         Probe { method: Method::JobLogs, body: logs.encode() },

@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use federation_state::rules::access::Principal;
-use federation_state::rules::buckets::tries::{Prerequisite, prerequisite, retry_at};
+use federation_state::rules::buckets::tries::{Prerequisite, lacks_marker, prerequisite, retry_at};
 use federation_state::state::{BucketTask, Job, State};
 use specs::wire::bucket::{BucketProgress, BucketTaskId, BucketTryId};
 use specs::wire::client::{BucketTaskState, BucketTaskView};
@@ -55,6 +55,10 @@ fn task_view(
     let is_waiting = task.state == BucketTaskState::Waiting;
     let obstacle = is_waiting.then(|| obstacle(state, leader, id, task)).flatten();
     let is_done = task.state == BucketTaskState::Done;
+    let unmarked = (is_done && lacks_marker(state, id, task)).then(|| {
+        "the job has lost files, so only `job files export --force` writes a completion marker"
+            .into()
+    });
     BucketTaskView {
         id,
         url: task.url.to_string(),
@@ -63,7 +67,7 @@ fn task_view(
         progress: progress(leader, id, task).unwrap_or(task.size),
         failures: task.failures,
         retry_at: retry_at(task).filter(|_| is_waiting && obstacle.is_none()),
-        note: obstacle.unwrap_or_else(|| task.note.clone()),
+        note: obstacle.or(unmarked).unwrap_or_else(|| task.note.clone()),
         folders: if is_done { task.imported.folders.clone() } else { Vec::new() },
     }
 }

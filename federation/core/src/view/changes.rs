@@ -5,8 +5,9 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use federation_state::state::table::Table;
-use federation_state::state::{Job, Lease, Node, State};
+use federation_state::state::{BucketTask, FileWait, Job, JobFiles, Lease, Node, State};
 use specs::id::{JobId, LeaseId, NodeId, Revision};
+use specs::wire::bucket::BucketTaskId;
 use specs::wire::listing::EventPosition;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +29,10 @@ pub struct ChangeLog {
     jobs: Table<JobId, Job>,
     leases: Table<LeaseId, Lease>,
     nodes: Table<NodeId, Node>,
+    /// These three decide the gaps of jobs.
+    job_files: Table<JobId, JobFiles>,
+    file_waits: Table<JobId, FileWait>,
+    ended_bucket_tasks: Table<BucketTaskId, BucketTask>,
     /// The log has all changes after `oldest`, up to `newest`, at which the tables were cloned.
     oldest: Revision,
     newest: Revision,
@@ -54,6 +59,9 @@ impl ChangeLog {
             jobs: state.jobs.clone(),
             leases: state.leases.clone(),
             nodes: state.nodes.clone(),
+            job_files: state.job_files.clone(),
+            file_waits: state.file_waits.clone(),
+            ended_bucket_tasks: state.ended_bucket_tasks.clone(),
             oldest: state.revision,
             newest: state.revision,
             batches: VecDeque::new(),
@@ -77,6 +85,9 @@ impl ChangeLog {
         self.jobs = state.jobs.clone();
         self.leases = state.leases.clone();
         self.nodes = state.nodes.clone();
+        self.job_files = state.job_files.clone();
+        self.file_waits = state.file_waits.clone();
+        self.ended_bucket_tasks = state.ended_bucket_tasks.clone();
         self.newest = state.revision;
         if objects.is_empty() {
             return;
@@ -110,7 +121,28 @@ impl ChangeLog {
             }
             changed.extend(lease.parts.iter().map(|part| ChangedObject::Node(part.node.clone())));
         });
+        changed.extend(self.changed_gaps(state).into_iter().map(ChangedObject::Job));
         changed
+    }
+
+    /// The jobs whose gaps may have changed without a change of the job.
+    fn changed_gaps(&self, state: &State) -> Vec<JobId> {
+        let mut jobs = Vec::new();
+        state.job_files.diff(&self.job_files, |id, record| {
+            let Some((record, before)) = record.zip(self.job_files.get(id)) else { return };
+            let has_new_loss = record.carried_gap_count() != before.carried_gap_count();
+            if record.discarded != before.discarded || record.lost != before.lost || has_new_loss {
+                jobs.push(*id);
+            }
+        });
+        state.file_waits.diff(&self.file_waits, |id, wait| {
+            let has_ended = state.jobs.get(id).is_none_or(Job::has_ended);
+            jobs.extend((wait.is_none() && has_ended).then_some(*id));
+        });
+        state
+            .ended_bucket_tasks
+            .diff(&self.ended_bucket_tasks, |id, task| jobs.extend(task.and(id.job)));
+        jobs
     }
 
     /// The first `limit` changes after a position. `None` if the log does not reach back to it, or

@@ -334,6 +334,7 @@ pub fn job_view_of(
         silence: leader.and_then(|(leader, now)| leader.task_silence(now, state, job)),
         further: 0,
         url: String::new(),
+        gaps: super::files::gaps(state, job, leader),
         endpoint: endpoint(state, job),
         pull: is_pulling(state, job).then(|| {
             leader.and_then(|(leader, _)| leader.pull_progress(state, job)).unwrap_or_default()

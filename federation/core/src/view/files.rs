@@ -4,16 +4,18 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use federation_state::rules::files::carried_outputs::are_awaited;
 use federation_state::rules::files::earlier_outputs;
+use federation_state::rules::files::gaps::{job_gaps, lost_reason, partial_reason};
 use federation_state::rules::files::imports::imported_folders;
 use federation_state::rules::files::incomplete::lacks_earlier_outputs;
 use federation_state::rules::files::inputs::node_folders;
-use federation_state::rules::files::parts::{former_host, result_state};
+use federation_state::rules::files::parts::result_state;
 use federation_state::state::{Job, JobFiles, State, StoredPart};
-use specs::id::{Epoch, Revision};
+use specs::id::{Epoch, JobId, Revision};
 use specs::job::files::size_text;
 use specs::unit::Instant;
-use specs::wire::client::{CheckpointView, JobFilesView, ResultState};
+use specs::wire::client::{CheckpointView, Gap, GapKind, JobFilesView, ResultState};
 use specs::wire::parts::PendingFiles;
 
 use super::stores::{down_stores, orphaned_holder};
@@ -21,6 +23,32 @@ use crate::leader::Leader;
 
 /// Most notes of nodes that one view repeats.
 const NOTES_MAX: usize = 3;
+
+/// The job's gaps, including the files that the leader knows to be stuck on their way.
+pub(super) fn gaps(state: &State, job: &Job, leader: Option<(&Leader, Instant)>) -> Vec<Gap> {
+    let mut gaps = job_gaps(state, job);
+    let blocked =
+        leader.and_then(|(it, now)| it.files().in_transit.blocked(now, job.id, job.epoch));
+    let Some(PendingFiles { obstacle, lacks_checkpoint, .. }) = blocked else { return gaps };
+    if !lacks_checkpoint {
+        gaps.retain(|gap| !gap.is(GapKind::UnstoredCheckpoint));
+        let message = format!("its last checkpoint is not stored: {obstacle}");
+        gaps.push(Gap::new(GapKind::UnstoredCheckpoint, message));
+    }
+    if state.file_waits.contains(&job.id) && (job.has_ended() || *lacks_checkpoint) {
+        let message = format!("its outputs are not stored yet: {obstacle}");
+        gaps.push(Gap::new(GapKind::UnstoredResults, message));
+    }
+    gaps
+}
+
+impl Leader {
+    /// The jobs with a gap that no change of the state announces.
+    #[must_use]
+    pub fn jobs_with_blocked_files(&self, now: Instant) -> Vec<JobId> {
+        self.files().in_transit.blocked_jobs(now).collect()
+    }
+}
 
 #[must_use]
 pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -> JobFilesView {
@@ -30,7 +58,8 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
     let in_transit = &leader.files().in_transit;
     let pending = in_transit.of_attempt(now, job.id, record.result_epoch);
     let mut result_state = result_state(state, job.id);
-    if spec.outputs.is_empty() {
+    let rules = record.output_rules();
+    if spec.outputs.is_empty() && !rules.has_default_results {
         result_state = ResultState::Absent;
     }
     if result_state == ResultState::InTransit && pending.is_some_and(|it| it.waits_for_space) {
@@ -46,14 +75,20 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         result_note = format!("they are in the store {store}, whose controller is gone");
         results.clear();
     }
-    let checkpoints = record.checkpoints.iter().map(|checkpoint| CheckpointView {
+    let earlier = earlier_outputs::stored(state, job.id, record);
+    if rules.has_default_results {
+        result_state = default_result_state(result_state, !results.is_empty() || earlier.is_some());
+    }
+    let checkpoints = record.numbered_checkpoints().map(|(number, checkpoint)| CheckpointView {
+        number,
         epoch: checkpoint.epoch,
         label: checkpoint.label.clone(),
         saved_at: checkpoint.saved_at(),
         parts: node_folders(state, job.id, record, &checkpoint.parts),
         note: notes(&checkpoint.parts),
     });
-    let may_save = spec.checkpoint.is_some() && !record.is_all_nodes(record.ended_nodes.len());
+    let may_save = spec.checkpoint.is_some()
+        && (!record.is_all_nodes(record.ended_nodes.len()) || awaits_outputs(job, record));
     let current = in_transit.of_attempt(now, job.id, job.epoch);
     let current = current.filter(|_| !job.has_ended() || (may_save && !record.is_deleted));
     let obstacle = current.map(|pending| pending.obstacle.clone()).unwrap_or_default();
@@ -81,9 +116,41 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         last_discard: record.last_discard.clone(),
         lost_checkpoint: lost.map(|lost| lost.checkpoint.clone()),
         down_stores: down_stores(state, leader, job),
-        earlier: earlier_outputs::stored(state, job.id, record),
+        earlier: earlier.filter(|_| !(rules.restores_outputs && replaces_earlier(snapshot))),
         buckets: super::buckets::of_job(state, leader, job),
+        gaps: gaps(state, job, Some((leader, now))),
+        has_default_results: rules.has_default_results,
+        continues: record.continues,
     }
+}
+
+/// The loss of default results is a gap. As a state it would change the exit code of `job wait`.
+fn default_result_state(state: ResultState, has_files: bool) -> ResultState {
+    match state {
+        ResultState::AtHome | ResultState::Lost | ResultState::WaitsForSpace => {
+            if has_files {
+                ResultState::AtHome
+            } else {
+                ResultState::Absent
+            }
+        }
+        ResultState::Absent
+        | ResultState::Expected
+        | ResultState::InTransit
+        | ResultState::Gone => state,
+    }
+}
+
+/// True if a job that continues this one would start without outputs that may still arrive.
+fn awaits_outputs(job: &Job, record: &JobFiles) -> bool {
+    if record.result_epoch == Epoch(0) {
+        return are_awaited(job, record);
+    }
+    record.carried.is_some() && !record.has_last_results()
+}
+
+fn replaces_earlier(snapshot: &[StoredPart]) -> bool {
+    !snapshot.is_empty() && snapshot.iter().all(StoredPart::is_share)
 }
 
 /// Why a checkpoint after the newest is not at home.
@@ -93,12 +160,8 @@ fn checkpoint_note(record: &JobFiles, obstacle: &str) -> String {
     }
     // One incomplete checkpoint is normal while its other parts are in transit.
     let is_stuck = record.partial.len() > 1 || record.is_all_nodes(record.ended_nodes.len());
-    let Some(oldest) = record.partial.first().filter(|_| is_stuck && obstacle.is_empty()) else {
-        return obstacle.into();
-    };
-    let label = &oldest.label;
-    let senders = oldest.parts.len();
-    format!("only {senders} of {} nodes have sent the label `{label}`", record.nodes)
+    let reason = partial_reason(record).filter(|_| is_stuck && obstacle.is_empty());
+    reason.unwrap_or_else(|| obstacle.into())
 }
 
 fn result_note(
@@ -113,15 +176,7 @@ fn result_note(
         ResultState::InTransit | ResultState::WaitsForSpace => {
             holder_text(job, record.result_epoch, pending)
         }
-        ResultState::Lost if !record.has_last_results() => {
-            if let Some(host) = former_host(state, job.id, record.result_epoch) {
-                return format!("the peering with {host} ended before they arrived");
-            }
-            let nodes = job.attempt(record.result_epoch).into_iter().flat_map(|it| &it.nodes);
-            let silent = nodes.filter(|node| record.results.iter().all(|part| part.node != **node));
-            let names: Vec<&str> = silent.take(NOTES_MAX).map(|node| node.as_str()).collect();
-            format!("those of {} have not arrived, and nothing reports them", names.join(", "))
-        }
+        ResultState::Lost if !record.has_last_results() => lost_reason(state, job.id, record),
         ResultState::Gone if record.is_deleted => "they were deleted".into(),
         ResultState::Gone => "they were evicted, or their store has lost them".into(),
         ResultState::Absent | ResultState::Expected | ResultState::AtHome | ResultState::Lost => {

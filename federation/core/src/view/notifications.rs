@@ -70,7 +70,14 @@ pub fn watched_job(state: &State, job: &Job, at: Timestamp) -> Option<WatchedJob
         stalled: stalled.map_or(Epoch(0), |attempt| attempt.epoch),
         recipient: owner.and_then(|it| recipient(&it.user, state.users.get(&it.user)?, at)),
         script_number: script.map(|script| script.first_number),
+        has_open_transfers: job.has_ended() && has_open_transfers(state, job),
+        gaps: view.gaps,
     })
+}
+
+fn has_open_transfers(state: &State, job: &Job) -> bool {
+    let mut exports = state.bucket_tasks_of(job.order, Some(job.id));
+    state.file_waits.contains(&job.id) || exports.any(|(_, export)| export.state.is_open())
 }
 
 /// None while enough is left.

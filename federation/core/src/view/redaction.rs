@@ -43,6 +43,7 @@ impl<'a> Redaction<'a> {
         }
         self.text(&mut view.reason);
         self.text(&mut view.next);
+        view.gaps.iter_mut().for_each(|gap| self.text(&mut gap.message));
         view.preempted.retain(|id| self.sees_job(*id));
         for attempt in &mut view.attempts {
             self.text(&mut attempt.outcome);

@@ -28,7 +28,11 @@ pub(crate) fn running(version: ClusterVersion, spec: JobSpec) -> Site {
 }
 
 pub(crate) fn restart(site: &mut Site, id: u128, epoch: u32) -> Reply {
-    site.apply(Command::RestartJob(RestartJob { job: JobId(id), epoch: Epoch(epoch) }))
+    site.apply(Command::RestartJob(RestartJob {
+        job: JobId(id),
+        epoch: Epoch(epoch),
+        from_checkpoint: 0,
+    }))
 }
 
 pub(crate) fn cancel(site: &mut Site) {

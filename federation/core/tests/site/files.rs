@@ -4,6 +4,7 @@ mod access;
 mod buckets;
 mod built_in;
 mod cached_copies;
+mod carried_outputs;
 mod copies;
 mod data_sets;
 mod dead_nodes;

@@ -1,8 +1,10 @@
+use std::slice;
+
 use specs::codec::Message;
 use specs::id::JobId;
 use specs::unit::Timestamp;
 use specs::usage::{Budget, Spending};
-use specs::wire::client::JobState;
+use specs::wire::client::{GapKind, JobState};
 use specs::wire::listing::JobStatus;
 use specs::wire::notification::Recipient;
 use specs::wire::notification::WatchedState::{Active, Cancelled, Failed, Succeeded};
@@ -11,6 +13,8 @@ use super::*;
 
 fn job(admitted_in: u64, state: WatchedState) -> WatchedJob {
     WatchedJob {
+        gaps: Vec::new(),
+        has_open_transfers: false,
         status: JobStatus {
             id: JobId(admitted_in.into()),
             state: JobState::Finished,
@@ -128,4 +132,17 @@ fn a_reused_revision_reveals_no_job_of_another_account() {
     read(&mut tracker, 5, &[element(0, Failed), element(1, Active)]);
     let other = WatchedJob { account: "bolt".parse().unwrap(), ..job(5, Succeeded) };
     assert_eq!(read(&mut tracker, 6, &[other]), ["Job a has succeeded"]);
+}
+
+#[test]
+fn fail_includes_a_gap_that_appears_after_the_end_once() {
+    let mut tracker = started();
+    let notify = NotifyEvent::Fail.bit();
+    let exporting = WatchedJob { notify, has_open_transfers: true, ..job(2, Succeeded) };
+    assert!(read(&mut tracker, 2, slice::from_ref(&exporting)).is_empty());
+    let gaps = vec![Gap::new(GapKind::FailedExport, "the bucket is full")];
+    let jobs = [WatchedJob { gaps, has_open_transfers: false, ..exporting }];
+    assert_eq!(read(&mut tracker, 3, &jobs), ["Job a has a gap (failed-export)"]);
+    assert!(read(&mut tracker, 4, &jobs).is_empty());
+    assert!(tracker.watches.is_empty());
 }

@@ -7,15 +7,18 @@
 //! * A request is retained while one of its jobs is in the state, unless its account is purged. A
 //!   repetition returns the same jobs. After its removal, it would count as a new request.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use specs::id::{JobId, RequestId};
+use specs::version::ClusterVersion;
 
 use crate::command::{ArchiveJobs, Reply};
+use crate::rules::files::gaps::file_gaps;
 use crate::rules::files::notebooks::has_notebook_save;
 use crate::state::index::{EndKey, ExposedKey};
-use crate::state::{Job, State};
+use crate::state::{ArchivedGaps, Job, State};
 
 /// A job that is being archived.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +31,12 @@ pub struct ArchivedJob {
 /// The jobs that the command archives. Call this before the command is applied.
 #[must_use]
 pub fn leaving(state: &State, command: &ArchiveJobs) -> Vec<ArchivedJob> {
-    let jobs = archivable(state, command).into_iter().filter_map(|id| state.jobs.get(&id)).cloned();
+    let jobs = archivable(state, command).into_iter().filter_map(|id| state.jobs.get(&id));
+    let jobs = jobs.map(|job| {
+        let all = file_gaps(state, job);
+        let has_gaps = state.version >= ClusterVersion::V35 && !all.is_empty();
+        Job { archived_gaps: has_gaps.then(|| Box::new(ArchivedGaps { all })), ..job.clone() }
+    });
     (state.archived + 1..).zip(jobs).map(|(number, job)| ArchivedJob { number, job }).collect()
 }
 

@@ -17,12 +17,14 @@ use super::job::stop_current;
 use super::repair::placed_class;
 use crate::command::{GrowJob, Reply, RequeueJob, RestartJob};
 use crate::rules::elastic::{growth_charge, may_grow, next_growth_count};
+use crate::rules::files::inputs::check_kept;
 use crate::rules::quota;
 use crate::rules::restart::{check_requeue, check_restart};
+use crate::state::files::SelectedCheckpoint;
 use crate::state::{Job, JobPhase, Node, State, StopReason};
 
 pub(crate) fn restart(state: &mut State, fx: &mut Effects, command: &RestartJob) -> Reply {
-    let RestartJob { job: id, epoch } = *command;
+    let RestartJob { job: id, epoch, from_checkpoint } = *command;
     if state.version < ClusterVersion::REPAIRS {
         return Reply::NoOp("the site's version restarts no job");
     }
@@ -35,6 +37,15 @@ pub(crate) fn restart(state: &mut State, fx: &mut Effects, command: &RestartJob)
     }
     if let Err(fault) = check_restart(state, job, epoch) {
         return Reply::Refused(fault);
+    }
+    if from_checkpoint != 0 && state.version >= ClusterVersion::V35 {
+        if let Err(fault) = check_kept(state, id, from_checkpoint) {
+            return Reply::Refused(fault);
+        }
+        if let Some(record) = state.agreed.job_files.get_mut(&id) {
+            record.fix_checkpoint_numbers();
+            record.selected = Some(SelectedCheckpoint { number: from_checkpoint, epoch });
+        }
     }
     if let Some(attempt) = state.agreed.jobs.get_mut(&id).and_then(|job| job.attempt_mut(epoch)) {
         attempt.is_restarted = true;

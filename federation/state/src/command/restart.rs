@@ -10,6 +10,9 @@ specs::message! {
     pub struct RestartJob {
         1 => job: JobId,
         2 => epoch: Epoch,
+        /// The number of the checkpoint that the next attempt starts from. Zero for the last one,
+        /// as always below `ClusterVersion::V35`.
+        2000 => from_checkpoint: u64,
     }
 
     /// Stops exactly this attempt of an elastic job, so that a larger one follows at the same site.

@@ -58,6 +58,7 @@ pub fn inherit_from_parent(state: &State, job: &Job, spec: &mut JobSpec) -> Resu
 /// The parent's inputs and paths. A successor that waits for its parent also reads its results.
 fn inherited_files(parent: &Job, mut files: FileSpec, spec: &JobSpec) -> Result<FileSpec, Fault> {
     files.continues.clear();
+    files.from_checkpoint = 0;
     if parent.spec().array > 1 {
         files.export_as_element(parent.array_index);
     }

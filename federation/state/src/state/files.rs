@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use specs::id::{AccountId, Epoch, ExposedName, JobId, KeyId, NodeId, Revision, StoreId, UserId};
 use specs::job::files::{Digest, FolderId};
+use specs::job::output_rules::OutputRules;
 use specs::unit::Timestamp;
 use specs::wire::client::{DiscardedCheckpoint, StoreOwner};
 use specs::wire::parts::Part;
@@ -52,6 +53,10 @@ specs::message! {
         6 => is_incomplete: bool,
         /// Never below `ClusterVersion::REPAIRS`.
         201 => is_unchanged: bool,
+        /// This field and the next two are as in [`Part`], and absent below `ClusterVersion::V35`.
+        2000 => has_restored: bool,
+        2001 => missing_outputs: Option<u64>,
+        2002 => loss: String,
     }
 
     pub struct StoredCheckpoint {
@@ -59,6 +64,16 @@ specs::message! {
         2 => label: String,
         /// Invariant: not empty, and ordered by rank.
         3 => parts: Vec<StoredPart>,
+        /// Zero below `ClusterVersion::V35`. See [`JobFiles::numbered_checkpoints`].
+        2000 => number: u64,
+    }
+
+    /// The checkpoint from which a job starts instead of the last one.
+    #[derive(Copy)]
+    pub struct SelectedCheckpoint {
+        1 => number: u64,
+        /// A checkpoint of an attempt after this one ends the selection.
+        2 => epoch: Epoch,
     }
 
     /// The results of an attempt that was given up as lost. They count if its end arrives.
@@ -84,6 +99,28 @@ specs::message! {
         /// See [`Part::kept_names`].
         2 => names: Digest,
         3 => part: StoredPart,
+    }
+
+    /// The outputs that pass from each attempt of a job to the next.
+    pub struct CarriedOutputs {
+        1 => rules: OutputRules,
+        /// The latest attempt first, and then by rank.
+        2 => parts: Vec<CarriedPart>,
+        3 => checkpoint_path: Option<String>,
+        /// That path is inside an output.
+        4 => contains_checkpoint: bool,
+        /// The job that it continues, while that job's results are part of its own.
+        5 => inherits: Option<JobId>,
+        /// What attempts have started without.
+        6 => losses: Vec<String>,
+    }
+
+    /// The latest outputs from one node of an attempt.
+    pub struct CarriedPart {
+        1 => epoch: Epoch,
+        2 => part: StoredPart,
+        /// The attempt had ended on the node.
+        3 => is_last: bool,
     }
 
     /// The files that a job has sent home. The record outlives an archived job while it has folders.
@@ -126,6 +163,10 @@ specs::message! {
         1140 => result_nodes: Option<u32>,
         /// Present for a start of a notebook. Absent below `ClusterVersion::ENDPOINTS`.
         1790 => notebook: Option<Box<NotebookStart>>,
+        /// Present if the job was admitted from `ClusterVersion::V35` on.
+        2000 => carried: Option<Box<CarriedOutputs>>,
+        /// Absent below `ClusterVersion::V35`.
+        2001 => selected: Option<SelectedCheckpoint>,
     }
 
     /// The identity of a notebook and of its folder.
@@ -166,7 +207,7 @@ specs::enumeration! {
     pub enum FileWaitKind {
         /// The results of other jobs.
         1 => Inputs = "inputs",
-        /// The last checkpoint of an attempt that has ended.
+        /// The last checkpoint of an attempt that has ended, and the outputs for the next one.
         2 => Checkpoint = "checkpoint",
         /// The job has ended, and its results are in transit.
         3 => Results = "results",
@@ -196,7 +237,43 @@ impl JobFiles {
             continues: None,
             lost: None,
             notebook: None,
+            carried: None,
+            selected: None,
         }
+    }
+
+    pub fn output_rules(&self) -> OutputRules {
+        self.carried.as_ref().map(|carried| carried.rules).unwrap_or_default()
+    }
+
+    /// Those from below `ClusterVersion::V35` are numbered by their positions.
+    pub fn numbered_checkpoints(&self) -> impl Iterator<Item = (u64, &StoredCheckpoint)> {
+        (1..).zip(&self.checkpoints).map(|(position, it)| (it.number.max(position), it))
+    }
+
+    /// Stores those numbers, so that they outlast the removal of a checkpoint.
+    pub(crate) fn fix_checkpoint_numbers(&mut self) {
+        let mut last = 0;
+        for checkpoint in &mut self.checkpoints {
+            last = checkpoint.number.max(last + 1);
+            checkpoint.number = last;
+        }
+    }
+
+    pub(crate) fn carried_parts(&self) -> impl Iterator<Item = &CarriedPart> {
+        self.carried.iter().flat_map(|carried| &carried.parts)
+    }
+
+    /// Changes with the gaps that its carried outputs have.
+    pub fn carried_gap_count(&self) -> usize {
+        let failed = self.carried_parts().filter(|it| it.part.is_incomplete).count();
+        failed + self.carried.as_ref().map_or(0, |carried| carried.losses.len())
+    }
+
+    /// The parts of all its attempts that make up its results.
+    pub(crate) fn result_parts(&self) -> impl Iterator<Item = &StoredPart> {
+        let carried = self.carried_parts().map(|it| &it.part);
+        self.results.iter().chain(carried).chain(self.earlier_parts())
     }
 
     /// True if `count` parts are one from each node of the latest attempt.
@@ -221,7 +298,8 @@ impl JobFiles {
 
     /// The digests of all folders that it refers to.
     pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
-        self.needed_digests().chain(self.provisional_digests())
+        let carried = self.carried_parts().filter_map(|it| it.part.digest);
+        self.needed_digests().chain(self.provisional_digests()).chain(carried)
     }
 
     /// The digests of its provisional results, and of the outputs of interrupted attempts.
@@ -253,7 +331,15 @@ impl StoredPart {
             note: part.note.clone(),
             is_incomplete: part.is_incomplete,
             is_unchanged: part.is_unchanged,
+            has_restored: part.has_restored,
+            missing_outputs: part.missing_outputs,
+            loss: part.loss.clone(),
         }
+    }
+
+    /// True if it has the node's share of the restored outputs, besides what the node has written.
+    pub fn is_share(&self) -> bool {
+        self.has_restored && (self.digest.is_some() || !self.is_incomplete)
     }
 }
 

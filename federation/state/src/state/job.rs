@@ -15,7 +15,7 @@ use specs::usage::Goodput;
 #[cfg(doc)]
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, JobEndpoint, Outcome};
-use specs::wire::client::JobState;
+use specs::wire::client::{Gap, JobState};
 use specs::wire::engine::DeferredAmounts;
 use specs::wire::image::ResolvedImage;
 use specs::wire::parts::StartFiles;
@@ -73,6 +73,13 @@ specs::message! {
         220 => goodput: Option<Box<GoodputRecord>>,
         /// Only a batch script has it, and only from [`ClusterVersion::SLURM_COMMANDS`].
         700 => start_wait: Option<Box<StartWait>>,
+        /// Only in the archive, and only from [`ClusterVersion::V35`].
+        2000 => archived_gaps: Option<Box<ArchivedGaps>>,
+    }
+
+    /// The gaps that a job had when it was archived, other than those of its exports.
+    pub struct ArchivedGaps {
+        1 => all: Vec<Gap>,
     }
 
     /// What keeps a queued script out of the planner's queue. Invariant: one of the fields is set.
@@ -255,6 +262,7 @@ impl Job {
             unix_name: None,
             goodput: None,
             start_wait: None,
+            archived_gaps: None,
         }
     }
 

@@ -77,7 +77,7 @@ pub(super) async fn run(
     let writes = stream::iter(0..objects.len()).map(|index| export.write(&objects[index]));
     writes.buffer_unordered(OBJECTS_IN_FLIGHT).try_collect::<()>().await?;
     plan.check_complete()?;
-    if is_folder {
+    if is_folder && !work.order.is_incomplete {
         export.write_marker(&marker).await?;
     }
     Ok(())

@@ -66,20 +66,24 @@ impl FileSection {
         let mut section = Self {
             route: format!("/api/v1/jobs/{}/files/", job.id),
             name: job.spec.name().into(),
-            has_snapshot: job.state == JobState::Running
-                && !spec.outputs.is_empty()
-                && request.may_call(Method::FilesSnapshot),
+            has_snapshot: job.state == JobState::Running && request.may_call(Method::FilesSnapshot),
             ..Self::default()
         };
-        section.error = section.fill(request, job).await.err().map(|error| (&error).into());
+        section.error = section.fill(request, job, spec).await.err().map(|error| (&error).into());
         section
     }
 
-    async fn fill(&mut self, request: &mut PageRequest, job: &JobView) -> ApiResult<()> {
+    async fn fill(
+        &mut self,
+        request: &mut PageRequest,
+        job: &JobView,
+        spec: &FileSpec,
+    ) -> ApiResult<()> {
         let views = files::read(request.client(), &job.id.to_string()).await?;
         let Some(view) = views.jobs.first() else { return Ok(()) };
         self.states = state_rows(view);
-        self.has_results = view.all_results().next().is_some();
+        self.has_snapshot &= !spec.outputs.is_empty() || view.has_default_results;
+        self.has_results = view.all_results().any(|part| part.folder.files > 0);
         self.has_checkpoint = !view.checkpoints.is_empty();
         if self.has_results {
             self.listing = listing(request, view).await?;

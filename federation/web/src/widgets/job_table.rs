@@ -59,7 +59,11 @@ fn job_row(summary: &JobSummary, now: Timestamp) -> JobRow {
         progress: is_array.then(|| Bar::of_elements(summary.elements)),
         badge: job_badge(view),
         time: if is_shown { time_text(view, now) } else { String::new() },
-        reason: prose(&if is_shown { reason(view) } else { String::new() }),
+        reason: prose(&if is_shown {
+            job::with_gaps(&reason(view), &view.gaps)
+        } else {
+            String::new()
+        }),
         gpus: if is_array { format!("{} × {gpus}", number(elements)) } else { gpus },
         host: if is_array || view.host.is_none() { String::new() } else { job::host_text(view) },
         account: job::account(view).to_owned(),

@@ -35,6 +35,10 @@ pub(crate) fn job_group(job: &JobView) -> JobGroup {
 pub(crate) fn job_badge(job: &JobView) -> Badge {
     let group = job_group(job);
     let has_failed = group == JobGroup::Failed && job.state == JobState::Finished;
+    // Green would say that nothing needs attention.
+    if group == JobGroup::Finished && !job.gaps.is_empty() {
+        return badge(JobGroup::Queued.as_str(), "finished with a gap");
+    }
     badge(group.as_str(), if has_failed { group.as_str() } else { job::state_word(job) })
 }
 

@@ -324,7 +324,7 @@ impl AnnouncedCheckpoint {
 
 /// Owners do not travel. What another user of the container owns gets its owner's permissions for
 /// all users, so that this user can continue in the next attempt.
-fn with_restorable_mode(work: &Directory, scanned: &ScannedEntry) -> Entry {
+pub(super) fn with_restorable_mode(work: &Directory, scanned: &ScannedEntry) -> Entry {
     let mut entry = scanned.entry.clone();
     if work.owners().is_some_and(|owners| owners.others.contains(&scanned.owner)) {
         let owner_bits = entry.mode & 0o700;

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use fabric_files::directory::{Directory, io_fault, run_blocking};
-use fabric_files::scan::{Scan, SkipReason, Skipped};
+use fabric_files::scan::{SkipReason, Skipped};
 use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
 use specs::id::Revision;
@@ -16,11 +16,12 @@ use tokio::sync::watch;
 
 use super::FileContext;
 use super::checkpoint::{AnnouncedCheckpoint, Announcement, CopiedCheckpoint};
-use super::copy::{copy_entry, create_for, open_work_folder, owner_of, skipped_note};
+use super::copy::{copy_entry, no_work_folder, open_for_copy, open_work_folder, skipped_note};
 use super::history::AnnouncedFiles;
 use super::notebook_folder::{self, FolderSave, SavedState};
 use super::outbox::{NewPart, Outbox};
-use super::restored::RestoredFiles;
+use super::outputs::listing::{ListedOutputs, OutputLister};
+use super::restored::RestoredList;
 use super::saved_folders::SavedFolders;
 use crate::protocol::ExitRecord;
 use crate::system::directory_tree;
@@ -39,6 +40,8 @@ const SAVE_PAUSE_FACTOR: u64 = 4;
 pub(super) struct CollectorOrders {
     /// The latest request for a snapshot.
     pub(super) snapshot: Revision,
+    /// See [`SnapshotOrder::checkpoint_at`](specs::wire::parts::SnapshotOrder::checkpoint_at).
+    pub(super) checkpoint_at: Timestamp,
     pub(super) has_ended: bool,
 }
 
@@ -175,7 +178,9 @@ impl Collector {
         // The last save trusts no fingerprint: a write through a memory mapping may leave none.
         let saved = match self.notebook.fingerprint.filter(|_| !has_ended) {
             Some(fingerprint) => SavedState::Listed(fingerprint),
-            None if is_first => SavedState::Restored(self.outbox.restored().await?),
+            None if is_first => {
+                SavedState::Restored(self.outbox.restored(RestoredList::Checkpoint).await?)
+            }
             None => SavedState::Unknown,
         };
         let copied = if has_ended {
@@ -258,7 +263,11 @@ impl Collector {
             label: label.clone(),
             rank,
             known,
-            restored: self.outbox.restored().await.map_err(|fault| fault.message)?,
+            restored: self
+                .outbox
+                .restored(RestoredList::Checkpoint)
+                .await
+                .map_err(|fault| fault.message)?,
             saved: self.saved.clone(),
             watcher,
         };
@@ -284,12 +293,10 @@ impl Collector {
     }
 
     async fn collect_snapshot(&self, request: Revision) {
-        let outputs = self.outbox.record().outputs.clone();
-        let part = Part { request, ..self.part(PartKind::Snapshot) };
-        let restored = self.outbox.restored().await;
-        let copied = self
-            .copy_with(move |work, to| copy_outputs(&outputs, &restored?, part, work, to))
-            .await;
+        let part = self.outbox.record().output_part(PartKind::Snapshot, &self.context.node);
+        let part = Part { request, ..part };
+        let lister = OutputLister::of(&self.context.attempts, &self.outbox).await;
+        let copied = self.copy_with(move |work, to| copy_outputs(&lister?, part, work, to)).await;
         let new = match copied {
             Ok(new) => new,
             Err(fault) => {
@@ -312,12 +319,7 @@ impl Collector {
         let lease = self.outbox.lease();
         let path = self.outbox.copy_path(self.outbox.next_number());
         let data_paths = self.outbox.record().data_paths.clone();
-        let opened = run_blocking(move || {
-            let work = open_work_folder(&attempts, lease, &data_paths).map_err(no_work_folder)?;
-            let owner = owner_of(&attempts.work(lease)).map_err(no_work_folder)?;
-            let to = create_for(&path, owner).map_err(|it| io_fault("copy", b"", &it))?;
-            Ok([work, to])
-        });
+        let opened = run_blocking(move || open_for_copy(&attempts, lease, &data_paths, &path));
         let [work, to] = opened.await?;
         work.run(move |work| copy(work, &to)).await
     }
@@ -343,8 +345,8 @@ impl Collector {
         if is_unknown || record.checkpoint.is_some() {
             parts.push(NewPart { part: self.part(PartKind::End), bytes: None });
         }
-        if is_unknown || !record.outputs.is_empty() {
-            parts.push(self.result(record.outputs, exit).await);
+        if is_unknown || record.has_results() {
+            parts.push(self.result(exit).await);
         }
         self.outbox.add(parts, |record| record.is_closed = true).await;
         self.outbox.watcher().take();
@@ -353,12 +355,12 @@ impl Collector {
         }
     }
 
-    async fn result(&self, outputs: Vec<String>, exit: Option<ExitRecord>) -> NewPart {
-        let mut part = self.part(PartKind::Result);
+    async fn result(&self, exit: Option<ExitRecord>) -> NewPart {
         let Some(exit) = exit.filter(|exit| exit.started_at != Timestamp(0)) else {
-            part.note = "the attempt did not start there".into();
-            return NewPart { part, bytes: None };
+            let note = "the attempt did not start there".into();
+            return NewPart { part: Part { note, ..self.part(PartKind::Result) }, bytes: None };
         };
+        let mut part = self.outbox.record().output_part(PartKind::Result, &self.context.node);
         part.has_exited = exit.outcome.is_own();
         if exit.outcome.cause() == Some(Cause::DiskLimit) {
             part.note = DISK_LIMIT_NOTE.into();
@@ -369,30 +371,29 @@ impl Collector {
             part.note = "its node restarted before the files were synced".into();
             part.is_incomplete = true;
         }
-        NewPart { part, bytes: Some(self.measure(outputs).await.unwrap_or_default()) }
+        NewPart { part, bytes: Some(self.measure().await.unwrap_or_default()) }
     }
 
     /// The size of the outputs, for reports. The sender finds any error again.
-    async fn measure(&self, outputs: Vec<String>) -> Option<u64> {
+    async fn measure(&self) -> Option<u64> {
         let data_paths = self.outbox.record().data_paths.clone();
         let work =
             open_work_folder(&self.context.attempts, self.outbox.lease(), &data_paths).ok()?;
-        let scan = work.run(move |work| Scan::of_roots(work, &outputs)).await.ok()?;
-        Some(scan.entries.iter().map(|scanned| scanned.entry.bytes).sum())
+        let lister = OutputLister::of(&self.context.attempts, &self.outbox).await.ok()?;
+        let listed = work.run(move |work| lister.results(work)).await.ok()?;
+        Some(listed.entries.iter().map(|entry| entry.bytes).sum())
     }
 }
 
 /// Copies each file as it is at that moment.
 fn copy_outputs(
-    outputs: &[String],
-    restored: &RestoredFiles,
+    lister: &OutputLister,
     mut part: Part,
     work: &Directory,
     to: &Directory,
 ) -> Result<NewPart, Fault> {
-    let Scan { entries, mut skipped, .. } = Scan::of_roots(work, outputs)?;
+    let ListedOutputs { entries, mut skipped, .. } = lister.results(work)?;
     let mut bytes = 0;
-    let entries = restored.share(work, outputs, entries);
     for entry in &entries {
         match copy_entry(work, to, entry) {
             Ok(_) => bytes += entry.bytes,
@@ -406,11 +407,4 @@ fn copy_outputs(
     to.set_times(&entries)?;
     part.note = short_note(&skipped_note(&skipped));
     Ok(NewPart { part, bytes: Some(bytes) })
-}
-
-fn no_work_folder(error: io::Error) -> Fault {
-    if error.kind() == io::ErrorKind::NotFound {
-        return Fault::new(FaultCode::NotFound, "the attempt has no work folder yet");
-    }
-    Fault::new(FaultCode::Internal, format!("cannot open the work folder: {error}"))
 }

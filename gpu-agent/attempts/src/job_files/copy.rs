@@ -7,12 +7,13 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fabric_files::directory::{Directory, Owners, Rights};
+use fabric_files::directory::{Directory, Owners, Rights, io_fault};
 use fabric_files::manifest::{Entry, EntryKind};
 use fabric_files::scan::{SkipReason, Skipped};
 use fabric_files::unpack::set_modified;
 use rustix::fs::SeekFrom;
 use rustix::thread::CapabilitySet;
+use specs::fault::{Fault, FaultCode};
 use specs::id::LeaseId;
 use specs::job::files::WORK_FOLDER;
 
@@ -52,8 +53,28 @@ pub(super) fn open_work_folder(
     Ok(work.with_rights(Some(Arc::new(move || Ok(Box::new(user.assume_rights_with(READ_ANY)?))))))
 }
 
+/// Opens the work folder, and creates an empty directory for copies of its files.
+pub(super) fn open_for_copy(
+    attempts: &Attempts,
+    lease: LeaseId,
+    data_paths: &[String],
+    copy: &Path,
+) -> Result<[Directory; 2], Fault> {
+    let work = open_work_folder(attempts, lease, data_paths).map_err(no_work_folder)?;
+    let owner = owner_of(&attempts.work(lease)).map_err(no_work_folder)?;
+    let to = create_for(copy, owner).map_err(|it| io_fault("copy", b"", &it))?;
+    Ok([work, to])
+}
+
+pub(super) fn no_work_folder(error: io::Error) -> Fault {
+    if error.kind() == io::ErrorKind::NotFound {
+        return Fault::new(FaultCode::NotFound, "the attempt has no work folder yet");
+    }
+    Fault::new(FaultCode::Internal, format!("cannot open the work folder: {error}"))
+}
+
 /// The owner of a directory; none if it is the agent's user.
-pub(super) fn owner_of(path: &Path) -> io::Result<Option<JobUser>> {
+fn owner_of(path: &Path) -> io::Result<Option<JobUser>> {
     let metadata = path.metadata()?;
     let is_own = metadata.uid() == rustix::process::geteuid().as_raw();
     Ok((!is_own).then(|| JobUser::with_ids(metadata.uid(), metadata.gid())))

@@ -1,6 +1,7 @@
-//! Fills the work folder of an attempt with its inputs and its checkpoint, before it starts.
+//! Fills the work folder of an attempt with its inputs, its checkpoint and its earlier outputs, before
+//! it starts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fabric_files::directory::{Directory, io_fault, run_blocking, threads_for};
@@ -12,7 +13,7 @@ use fabric_files::unpack::{UnpackMode, unpack};
 use futures::future::try_join_all;
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
-use specs::job::files::{CheckpointSpec, Folder, shown};
+use specs::job::files::{CheckpointSpec, Folder, normalize, shown};
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, Outcome};
 use specs::wire::parts::{InputFiles, StartFiles};
@@ -23,13 +24,15 @@ use super::cached_inputs::{CachedFiles, HeldDataSet, bytes_of, check_space, crea
 use super::checkpoint::is_log;
 use super::copy::create_for;
 use super::outbox::Outbox;
+use super::outputs::restore::RestoredOutputs;
 use super::own_shard;
-use super::restored::{GangPosition, RestoredFiles};
+use super::restored::{GangPosition, RestoredFiles, RestoredList};
 use super::{FileContext, retention};
 use crate::cache::input_cache::make_read_only;
 use crate::isolation::user::JobUser;
 use crate::lifecycle::mount_wait::interruption;
 use crate::lifecycle::refusal::Refusal;
+use crate::output::file_paths::output_files;
 use crate::protocol::{Assignment, SupervisorOrders};
 
 /// How often a download checks whether its attempt has to end.
@@ -47,6 +50,7 @@ pub struct Download {
 struct Staging {
     directory: Directory,
     earlier: EarlierFiles,
+    outputs: RestoredOutputs,
     fetched_bytes: u64,
     is_isolated: bool,
     copies: CopySource,
@@ -143,15 +147,20 @@ impl Download {
     ) -> Result<StagedFiles, Refusal> {
         let files = self.files.as_deref();
         let files = files.ok_or_else(|| Refusal::new(Cause::Store, "its lease names no files"))?;
+        let user = resolve_user(assignment).await?;
+        self.find_streams(assignment, user.clone()).await?;
+        let outputs = self.open_outputs(files, assignment).await;
+        let outputs = outputs.map_err(|fault| refusal("the earlier outputs", &fault))?;
         self.outbox.save().await.map_err(|error| {
             Refusal::new(Cause::Disk, format!("cannot create the attempt's outbox: {error}"))
         })?;
-        let directory = self.create_directory(assignment).await?;
+        let directory = self.create_directory(assignment, user).await?;
         let record = self.outbox.record().clone();
         let directory = directory.with_hidden(&record.data_paths);
         let earlier = self.context.cache.find(record).await;
         let is_isolated = assignment.isolation.is_some();
-        let mut staging = Staging { directory, earlier, fetched_bytes: 0, is_isolated, copies };
+        let mut staging =
+            Staging { directory, earlier, outputs, fetched_bytes: 0, is_isolated, copies };
         let mut inputs = Vec::from_iter(files.inputs.iter().filter(|it| !it.is_data_set));
         // An input replaces files of an input that contains it.
         inputs.sort_by_key(|input| input.to.len());
@@ -166,6 +175,8 @@ impl Download {
             GangPosition { rank: launch.node_rank as usize, nodes: launch.spec.nodes as usize };
         let unpacked = self.unpack_checkpoint(&files.checkpoint, position, &mut staging).await;
         let warning = unpacked.map_err(|fault| refusal("the checkpoint", &fault))?;
+        let unpacked = self.unpack_outputs(position, &mut staging).await;
+        unpacked.map_err(|fault| refusal("the earlier outputs", &fault))?;
         let mut held = Vec::new();
         for input in files.inputs.iter().filter(|it| it.is_data_set) {
             let added = self.add_data_set(input, &mut staging).await;
@@ -173,7 +184,7 @@ impl Download {
             held.extend(added.map_err(|fault| refusal(&what, &fault))?);
         }
         let Staging { directory, earlier, fetched_bytes, .. } = staging;
-        if !files.checkpoint.is_empty() {
+        if !files.checkpoint.is_empty() || files.outputs.is_some() {
             tracing::info!(lease = %assignment.lease, fetched_bytes, "a checkpoint is restored");
         }
         self.context.cache.release(&self.context.env, earlier);
@@ -195,13 +206,71 @@ impl Download {
         self.unpack_input(input, None, staging).await.map(|()| None)
     }
 
-    async fn create_directory(&self, assignment: &Assignment) -> Result<Directory, Refusal> {
-        let plan = assignment.isolation.clone();
-        let user = run_blocking(move || Ok(plan.as_ref().map(JobUser::resolve).transpose())).await;
-        let user = user.map_err(|fault| Refusal::new(Cause::Start, fault.message))?;
-        let node = &assignment.node;
-        let user =
-            user.map_err(|why| Refusal::new(Cause::User, format!("cannot run on {node}: {why}")))?;
+    /// The path of a script's file may have the user's name, for which the name service is asked.
+    async fn find_streams(
+        &self,
+        assignment: &Assignment,
+        user: Option<JobUser>,
+    ) -> Result<(), Refusal> {
+        if !self.outbox.record().rules.restores_streams {
+            return Ok(());
+        }
+        let assignment = assignment.clone();
+        let files = run_blocking(move || Ok(output_files(&assignment, user.as_ref()))).await;
+        let files = files.map_err(|fault| Refusal::new(Cause::Start, fault.message))?;
+        let paths = BTreeSet::from_iter(files.iter().flat_map(|file| normalize(&file.path)));
+        let mut record = self.outbox.record();
+        record.stream_paths = paths.into_iter().filter(|path| record.is_result(path)).collect();
+        Ok(())
+    }
+
+    async fn open_outputs(
+        &self,
+        files: &StartFiles,
+        assignment: &Assignment,
+    ) -> Result<RestoredOutputs, Fault> {
+        let Some(earlier) = &files.outputs else { return Ok(RestoredOutputs::default()) };
+        let parts = self.open_all(earlier.parts.iter().map(|part| &part.folder)).await?;
+        let record = self.outbox.record().clone();
+        let outputs = RestoredOutputs::select(&record, earlier, parts)?;
+        let nodes = assignment.launch.spec.nodes as usize;
+        self.outbox.record().loss = outputs.lost_version(nodes).unwrap_or_default();
+        Ok(outputs)
+    }
+
+    /// Also records what the attempt finds in its outputs, for a job whose results depend on that.
+    async fn unpack_outputs(
+        &self,
+        position: GangPosition,
+        staging: &mut Staging,
+    ) -> Result<(), Fault> {
+        let mut outputs = std::mem::take(&mut staging.outputs);
+        staging.leave_out_data_paths(&mut outputs.selection, b"");
+        let unpacked = outputs.unpacked();
+        let RestoredOutputs { mut parts, mut selection, deleted, .. } = outputs;
+        if !selection.entries.is_empty() {
+            begin_at(position.rank, &mut parts, &mut selection);
+            staging.unpack(&parts, selection, b"", None).await?;
+        }
+        let record = self.outbox.record().clone();
+        let checkpoint = Vec::from_iter(record.checkpoint.map(|checkpoint| checkpoint.path));
+        let work = staging.directory.clone().with_hidden(&checkpoint);
+        let (work, roots) = match record.rules.0 {
+            rules if rules.restores_outputs => (work, record.outputs),
+            rules if rules.has_default_results => (work.without_dot_files(), vec![String::new()]),
+            _ => return Ok(()),
+        };
+        let restored = work.run(move |work| {
+            RestoredFiles::scan_outputs(work, &roots, &unpacked, &deleted, position)
+        });
+        self.outbox.save_restored(RestoredList::Outputs, restored.await?).await
+    }
+
+    async fn create_directory(
+        &self,
+        assignment: &Assignment,
+        user: Option<JobUser>,
+    ) -> Result<Directory, Refusal> {
         let path = self.context.attempts.staging(assignment.lease);
         let created = run_blocking(move || {
             create_for(&path, user).map_err(|it| io_fault("create", b"", &it))
@@ -256,6 +325,12 @@ impl Download {
             selection.entries.iter_mut().for_each(|selected| make_read_only(&mut selected.entry));
         } else {
             staging.leave_out_data_paths(&mut selection, to);
+            let record = self.outbox.record().clone();
+            let had_entries = !selection.entries.is_empty();
+            staging.outputs.reduce_input(&record, &mut selection, to);
+            if had_entries && selection.entries.is_empty() {
+                return Ok(());
+            }
         }
         let unpacked = staging.unpack(&parts, selection, to, cached).await;
         let fetched_bytes = parts.iter().map(RemoteFolder::fetched_bytes).sum();
@@ -284,6 +359,7 @@ impl Download {
             None => Selection::of(&listings, b"", OnConflict::KeepOwn(position.rank))?,
         };
         staging.leave_out_data_paths(&mut selection, b"");
+        staging.outputs.reduce_checkpoint(&mut selection);
         infer_times(&mut selection.entries);
         let is_resized = spec.own_restore.is_none() && folders.len() != position.nodes;
         let warning = if is_resized { private_file_warning(&spec, &selection) } else { None };
@@ -292,8 +368,7 @@ impl Download {
         staging.unpack(&parts, selection, b"", None).await?;
         let restored =
             staging.directory.run(move |it| RestoredFiles::scan(it, spec, &unpacked, position));
-        let saved = self.outbox.save_restored(restored.await?).await;
-        saved.map_err(|error| io_fault("record the files of", b"", &error))?;
+        self.outbox.save_restored(RestoredList::Checkpoint, restored.await?).await?;
         Ok(warning)
     }
 
@@ -374,6 +449,15 @@ impl Staging {
         });
         copied.await
     }
+}
+
+/// None for an attempt that runs as the agent's user.
+async fn resolve_user(assignment: &Assignment) -> Result<Option<JobUser>, Refusal> {
+    let plan = assignment.isolation.clone();
+    let user = run_blocking(move || Ok(plan.as_ref().map(JobUser::resolve).transpose())).await;
+    let user = user.map_err(|fault| Refusal::new(Cause::Start, fault.message))?;
+    let node = &assignment.node;
+    user.map_err(|why| Refusal::new(Cause::User, format!("cannot run on {node}: {why}")))
 }
 
 /// Parts are fetched in order. If all nodes began with the first, only its stores would be busy.

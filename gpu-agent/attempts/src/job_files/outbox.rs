@@ -3,6 +3,8 @@
 //! ```text
 //!   outbox/<lease>/record     the attempt, and its waiting parts in order
 //!                 /restored   what it found at its checkpoint's path
+//!                 /restored-outputs   the same for its outputs
+//!                 /outputs/   the copied files among the outputs that are being sent
 //!                 /deleted/   a work folder that is being deleted
 //!                 /<number>/  the copied files of a checkpoint or a snapshot
 //! ```
@@ -20,30 +22,32 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use fabric_daemon::beside;
 use fabric_files::backlog::superseded;
-use fabric_files::directory::Directory;
+use fabric_files::directory::{Directory, io_fault};
+use fabric_files::pack::PackedFolder;
 use fabric_quic::env::Env;
 use gpu_agent_core::KnownAttempt;
 use gpu_agent_machine::data_dir::agent_lifetime::boot_id;
 use gpu_agent_machine::data_dir::atomic_file;
 use parking_lot::{Mutex, MutexGuard};
-use specs::codec::Message;
+use specs::codec::{Message, OrDefault};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, Epoch, JobId, LeaseId, NodeId, Revision, SiteId};
-use specs::job::files::{CheckpointSpec, is_within, normalize};
+use specs::job::files::{CheckpointSpec, Digest, Folder, FolderId, is_within, normalize};
 use specs::job::output_files::Placeholders;
+use specs::job::output_rules::OutputRules;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::Launch;
 use specs::wire::parts::{Part, PartKind, PendingFiles, short_note};
 use tokio::sync::Notify;
 
-use super::restored::RestoredFiles;
+use super::restored::{RestoredFiles, RestoredList};
 use super::watcher::{CheckpointWatcher, WatchedPaths};
 use crate::files::{Attempts, leases_in};
 use crate::protocol::ExitRecord;
 use crate::system::directory_tree;
 
 const RECORD: &str = "record";
-const RESTORED: &str = "restored";
+const OUTPUTS: &str = "outputs";
 const DELETED: &str = "deleted";
 /// A part that waits for this long is synced.
 const SYNC_DELAY: Millis = Millis(2_000);
@@ -88,6 +92,11 @@ specs::message! {
         1790 => is_notebook: bool,
         /// Its saves from this part number on have no copy, because its processes have ended.
         1900 => in_place_from: Option<u64>,
+        2000 => rules: OrDefault<OutputRules>,
+        /// The files among its results that get the standard output or error of its tasks.
+        2001 => stream_paths: Vec<String>,
+        /// What the restored outputs lack; usually empty.
+        2002 => loss: String,
     }
 
     pub struct WaitingPart {
@@ -117,6 +126,12 @@ impl OutboxRecord {
             data_paths: files.iter().flat_map(|it| &it.data).map(|it| it.to.clone()).collect(),
             is_notebook: launch.is_some_and(|launch| launch.spec.is_notebook()),
             in_place_from: None,
+            rules: launch
+                .and_then(|it| it.files.as_ref())
+                .map(|it| it.output_rules)
+                .unwrap_or_default(),
+            stream_paths: Vec::new(),
+            loss: String::new(),
             touched: 0,
             sent_saved_at: Timestamp(0),
             snapshot: Revision(0),
@@ -158,13 +173,44 @@ impl OutboxRecord {
         Part { rank: self.rank, nodes: self.elastic_nodes, ..part }
     }
 
+    /// The same, for a part with outputs of an attempt that has started.
+    pub(super) fn output_part(&self, kind: PartKind, node: &NodeId) -> Part {
+        Part {
+            has_restored: self.rules.restores_any(),
+            is_default: self.rules.has_default_results && kind == PartKind::Result,
+            loss: short_note(&self.loss),
+            ..self.part(kind, node)
+        }
+    }
+
+    pub(super) fn folder_of(&self, packed: &PackedFolder) -> Result<Folder, Fault> {
+        let account = self.account.clone();
+        Ok(packed.folder(FolderId {
+            home: self.home.clone(),
+            account: account.ok_or(Fault::new(FaultCode::Internal, "it has no account"))?,
+            job: Some(self.job),
+            digest: Digest::default(),
+        }))
+    }
+
+    pub(super) fn has_results(&self) -> bool {
+        !self.outputs.is_empty() || self.rules.has_default_results
+    }
+
+    /// True if a file at that path of the work folder is one of the job's results.
+    pub(super) fn is_result(&self, path: &str) -> bool {
+        let is_saved = self.checkpoint.as_ref().is_some_and(|it| is_within(path, &it.path));
+        self.outputs.iter().any(|output| is_within(path, output))
+            || (self.rules.has_default_results && !is_saved)
+    }
+
     pub(super) fn is_ended_notebook(&self) -> bool {
         self.is_notebook && self.is_closed
     }
 
     /// True unless the job is known to have neither outputs nor checkpoints.
     fn may_send(&self) -> bool {
-        self.account.is_none() || self.checkpoint.is_some() || !self.outputs.is_empty()
+        self.account.is_none() || self.checkpoint.is_some() || self.has_results()
     }
 
     /// Marks the parts whose files a power loss may have damaged.
@@ -355,6 +401,10 @@ impl Outbox {
         self.attempts.outbox(self.lease).join(number.to_string())
     }
 
+    pub(super) fn output_copy_path(&self) -> PathBuf {
+        self.attempts.outbox(self.lease).join(OUTPUTS)
+    }
+
     /// The number that the next part will have. Only the collector adds parts.
     pub(super) fn next_number(&self) -> u64 {
         self.record().last_number + 1
@@ -373,13 +423,18 @@ impl Outbox {
     }
 
     /// Call this after [`Outbox::save`], and before the job starts.
-    pub(super) async fn save_restored(&self, restored: RestoredFiles) -> io::Result<()> {
-        let path = self.attempts.outbox(self.lease).join(RESTORED);
-        beside::run("outbox", move || atomic_file::replace(&path, &restored.encode())).await?
+    pub(super) async fn save_restored(
+        &self,
+        list: RestoredList,
+        restored: RestoredFiles,
+    ) -> Result<(), Fault> {
+        let path = self.attempts.outbox(self.lease).join(list.file_name());
+        let saved = beside::run("outbox", move || atomic_file::replace(&path, &restored.encode()));
+        saved.await.flatten().map_err(|error| io_fault("record the files of", b"", &error))
     }
 
-    pub(super) async fn restored(&self) -> Result<RestoredFiles, Fault> {
-        let path = self.attempts.outbox(self.lease).join(RESTORED);
+    pub(super) async fn restored(&self, list: RestoredList) -> Result<RestoredFiles, Fault> {
+        let path = self.attempts.outbox(self.lease).join(list.file_name());
         let read = beside::run("outbox", move || match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(RestoredFiles::default()),
             bytes => RestoredFiles::decode(&bytes?).map_err(io::Error::other),

@@ -1,5 +1,5 @@
-//! What an attempt found at its checkpoint's path when it started. Such a file does not count as
-//! written: one node of a gang sends it again, with a [mark](fabric_files::marks).
+//! What an attempt found at its checkpoint's path and in its outputs when it started. Such a file
+//! does not count as written: one node of a gang sends it again, with a [mark](fabric_files::marks).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,9 @@ use fabric_files::path;
 use fabric_files::scan::{Scan, ScannedEntry};
 use fabric_files::select::SelectedEntry;
 use fabric_files::unpack::digest_of;
+use specs::codec::Blob;
 use specs::fault::Fault;
-use specs::job::files::CheckpointSpec;
+use specs::job::files::{CheckpointSpec, OwnRestore};
 
 use super::mappings::is_in_memory;
 
@@ -24,10 +25,12 @@ specs::message! {
         2 => is_gang: bool,
         /// The node has only its own shard, so what it deletes says nothing about the others.
         360 => restores_own: bool,
+        /// The inputs that an earlier attempt has deleted from the outputs.
+        2000 => deleted_inputs: Vec<Blob>,
     }
 
     pub struct RestoredEntry {
-        /// A file of an input has no digest.
+        /// At the checkpoint's path, a file of an input has no digest.
         1 => entry: Entry,
         /// The time of its inode's last change; zero where a write may leave it as it is.
         2 => changed: u64,
@@ -35,6 +38,24 @@ specs::message! {
         3 => is_own: bool,
         /// Other nodes have other content at its path.
         4 => is_private: bool,
+        /// It is an input, and not at the checkpoint's path.
+        2000 => is_input: bool,
+    }
+}
+
+/// An attempt has one list for each.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum RestoredList {
+    Checkpoint,
+    Outputs,
+}
+
+impl RestoredList {
+    pub(super) fn file_name(self) -> &'static str {
+        match self {
+            Self::Checkpoint => "restored",
+            Self::Outputs => "restored-outputs",
+        }
     }
 }
 
@@ -64,12 +85,35 @@ impl RestoredFiles {
         unpacked: &[SelectedEntry],
         position: GangPosition,
     ) -> Result<Self, Fault> {
+        Self::scan_roots(work, &[spec.path], spec.own_restore.as_ref(), unpacked, position)
+    }
+
+    /// Lists the outputs before the job starts. `unpacked` are the restored entries and those of the
+    /// inputs, ordered by path. `deleted` are the paths of the other inputs.
+    pub(super) fn scan_outputs(
+        work: &Directory,
+        roots: &[String],
+        unpacked: &[SelectedEntry],
+        deleted: &BTreeSet<Vec<u8>>,
+        position: GangPosition,
+    ) -> Result<Self, Fault> {
+        let topmost = deleted.iter().filter(|it| !deleted.contains(path::parent(it)));
+        let deleted_inputs = topmost.cloned().map(Blob).collect();
+        Ok(Self { deleted_inputs, ..Self::scan_roots(work, roots, None, unpacked, position)? })
+    }
+
+    fn scan_roots(
+        work: &Directory,
+        roots: &[String],
+        own_restore: Option<&OwnRestore>,
+        unpacked: &[SelectedEntry],
+        position: GangPosition,
+    ) -> Result<Self, Fault> {
         let has_times = work.open_directory(b"").is_ok_and(|top| !is_in_memory(top));
-        let restores_own = spec.own_restore.is_some();
-        let entries = Scan::of_roots(work, &[spec.path])?.entries.into_iter().map(|scanned| {
+        let entries = Scan::of_roots(work, roots)?.entries.into_iter().map(|scanned| {
             let found = unpacked.binary_search_by(|it| it.entry.path.0.cmp(&scanned.entry.path.0));
             let source = found.ok().map(|index| &unpacked[index]);
-            let is_own = if let Some(own) = &spec.own_restore {
+            let is_own = if let Some(own) = own_restore {
                 // The shard replaces an input at its path, so it has to contain that input. A copy
                 // of a common file would hide the first node's later versions.
                 let is_common = scanned.entry.kind != EntryKind::Directory
@@ -84,9 +128,15 @@ impl RestoredFiles {
                 changed: if has_times { scanned.changed } else { 0 },
                 is_own,
                 is_private: source.is_some_and(|it| it.is_private),
+                is_input: source.is_some_and(|it| it.is_input),
             }
         });
-        Ok(Self { entries: entries.collect(), is_gang: position.nodes > 1, restores_own })
+        Ok(Self {
+            entries: entries.collect(),
+            is_gang: position.nodes > 1,
+            restores_own: own_restore.is_some(),
+            deleted_inputs: Vec::new(),
+        })
     }
 
     /// Reads a file only if it has the size and time of a restored one, and its inode has changed.
@@ -134,8 +184,32 @@ impl RestoredFiles {
         if !self.is_gang || self.entries.is_empty() {
             return scanned.into_iter().map(|it| it.entry).collect();
         }
-        let mut new_marks =
+        let deletions =
             if self.restores_own { Vec::new() } else { self.deletions(roots, &scanned) };
+        self.marked_share(work, scanned, deletions, RestoredEntry::mark_at)
+    }
+
+    /// The same for outputs. A single node marks its deletions too, because they apply to the inputs.
+    pub(super) fn output_share(&self, work: &Directory, scanned: Vec<ScannedEntry>) -> Vec<Entry> {
+        let mut deletions = self.deletions(&[String::new()], &scanned);
+        deletions.extend(self.deleted_inputs.iter().map(|it| MarkKind::Deleted.entry(&it.0, "")));
+        self.marked_share(work, scanned, deletions, |restored, path| {
+            let entry = &restored.entry;
+            if restored.is_input && entry.path.0 == path && entry.kind != EntryKind::Directory {
+                return Some(MarkKind::Input);
+            }
+            // Without a mark, the versions of several nodes remain a conflict.
+            restored.mark_at(path).filter(|mark| self.is_gang && *mark != MarkKind::Private)
+        })
+    }
+
+    fn marked_share(
+        &self,
+        work: &Directory,
+        scanned: Vec<ScannedEntry>,
+        mut new_marks: Vec<Entry>,
+        mark_of: impl Fn(&RestoredEntry, &[u8]) -> Option<MarkKind>,
+    ) -> Vec<Entry> {
         let mut parents = BTreeSet::new();
         let mut entries = Vec::new();
         for ComparedEntry { entry, restored } in self.compare(work, scanned).into_iter().rev() {
@@ -146,7 +220,8 @@ impl RestoredFiles {
             if is_foreign && !parents.contains(path) {
                 continue;
             }
-            new_marks.extend(restored.and_then(|it| it.mark_at(path)).map(|it| it.entry(path, "")));
+            new_marks
+                .extend(restored.and_then(|it| mark_of(it, path)).map(|it| it.entry(path, "")));
             parents.insert(path::parent(path).to_vec());
             entries.push(entry);
         }
@@ -166,6 +241,13 @@ impl RestoredFiles {
         }
         let topmost = missing.iter().filter(|it| !missing.contains(path::parent(it)));
         topmost.map(|path| MarkKind::Deleted.entry(path, "")).collect()
+    }
+}
+
+impl ComparedEntry<'_> {
+    /// True if the job has neither changed nor moved it since it was unpacked from an input.
+    pub(super) fn is_input(&self) -> bool {
+        self.restored.is_some_and(|it| it.is_input && it.entry.path == self.entry.path)
     }
 }
 

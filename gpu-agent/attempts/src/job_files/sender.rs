@@ -7,26 +7,28 @@ use fabric_files::manifest::{Entry, EntryKind};
 use fabric_files::pack::PackedFolder;
 use fabric_files::protocol::is_refusal;
 use fabric_files::scan::{Scan, SkipReason, Skipped};
-use fabric_files::send::{Delivery, FolderSource, Progress};
+use fabric_files::send::FolderSource;
 use fabric_files::{block, path};
 use fabric_quic::backoff::Backoff;
 use specs::fault::{Fault, FaultCode};
-use specs::job::files::{CheckpointSpec, Digest, FolderId};
+use specs::job::files::{CheckpointSpec, Digest};
 use specs::unit::Millis;
 use specs::wire::parts::{Part, PartKind, short_note};
-use specs::wire::store::WriteRequest;
 
 use super::FileContext;
 use super::copy::{open_work_folder, skipped_note};
 use super::notebook_folder;
 use super::outbox::{Outbox, OutboxRecord, WaitingPart};
-use super::restored::RestoredFiles;
+use super::outputs::listing::OutputLister;
+use super::outputs::sender::OutputSender;
 use super::retention::Retention;
 
 const RETRY: Backoff = Backoff { base: Millis(25), cap: Millis(2_000) };
 /// The failed sends after which a notebook has to free a disk that it has overfilled. They take
 /// about half a minute.
 const OVERFILL_FAILURES_MAX: u32 = 30;
+/// The failed sends after which a part no longer waits for the outputs that precede it.
+const OUTPUT_FAILURES_MAX: u32 = 6;
 
 pub(super) struct Sender {
     context: FileContext,
@@ -40,18 +42,13 @@ struct PackedPart {
     source: Option<Arc<dyn FolderSource>>,
 }
 
-struct ListedFiles {
-    entries: Vec<Entry>,
-    skipped: Vec<Skipped>,
-}
-
 impl Sender {
     pub(super) fn new(context: FileContext, outbox: Arc<Outbox>) -> Self {
         Self { context, outbox }
     }
 
     /// Returns when the outbox is closed and empty, and retains nothing.
-    pub(super) async fn run(self) {
+    pub(super) async fn run(self, outputs: &OutputSender) {
         let env = &self.context.env;
         let mut last: Option<PackedPart> = None;
         let mut failures = 0;
@@ -59,6 +56,14 @@ impl Sender {
         let mut retention = Retention::new(self.context.clone(), self.outbox.clone());
         while let Some(waiting) = retention.next_part().await {
             let sent_before = waiting.part.folder.clone();
+            if let Err(fault) = outputs.precede(&waiting.part).await
+                && failures < OUTPUT_FAILURES_MAX
+            {
+                self.outbox.set_obstacle(Some(fault));
+                env.sleep(RETRY.delay(failures, env.random_u64())).await;
+                failures += 1;
+                continue;
+            }
             let is_result = waiting.has_files && waiting.part.kind != PartKind::Checkpoint;
             let permits = &self.context.result_permits;
             let permit = if is_result { permits.acquire().await.ok() } else { None };
@@ -71,7 +76,7 @@ impl Sender {
                 self.outbox.remove_first().await;
                 continue;
             }
-            let sent = self.send_to_any(&packed).await;
+            let sent = self.context.send_part(&packed.part, packed.source.clone()).await;
             drop(permit);
             match sent {
                 Err(fault) if !is_refusal(&fault) => {
@@ -89,9 +94,9 @@ impl Sender {
                 }
                 sent => {
                     failures = 0;
-                    self.handle_answer(&packed.part, sent.clone());
+                    self.handle_answer(sent.as_ref().unwrap_or(&packed.part), sent.as_ref().err());
                     match sent {
-                        Ok(()) => retention.handle_sent(packed.part).await,
+                        Ok(part) => retention.handle_sent(part).await,
                         Err(_) => self.outbox.remove_first().await,
                     }
                 }
@@ -99,15 +104,15 @@ impl Sender {
         }
     }
 
-    fn handle_answer(&self, part: &Part, sent: Result<(), Fault>) {
+    fn handle_answer(&self, part: &Part, refusal: Option<&Fault>) {
         let mut record = self.outbox.record();
         let lease = self.outbox.lease();
         let kind = part.kind;
         record.keeps_work_folder |= kind == PartKind::Result && part.is_incomplete;
         if record.is_notebook && matches!(kind, PartKind::Checkpoint | PartKind::Discarded) {
-            record.keeps_work_folder = kind == PartKind::Discarded || sent.is_err();
+            record.keeps_work_folder = kind == PartKind::Discarded || refusal.is_some();
         }
-        let Err(fault) = sent else {
+        let Some(fault) = refusal else {
             tracing::debug!(%lease, %kind, "a store has a part");
             if kind == PartKind::Checkpoint {
                 record.sent_saved_at = part.saved_at;
@@ -142,66 +147,64 @@ impl Sender {
     async fn pack_files(&self, waiting: &WaitingPart) -> Result<PackedPart, Fault> {
         let mut part = waiting.part.clone();
         let record = self.outbox.record().clone();
-        let account = record.account.clone();
-        let owner = FolderId {
-            home: record.home.clone(),
-            account: account.ok_or(Fault::new(FaultCode::Internal, "it has no account"))?,
-            job: Some(record.job),
-            digest: Digest::default(),
-        };
         let packed = if waiting.is_save_in_place(record.in_place_from) {
             open_work_folder(&self.context.attempts, self.outbox.lease(), &record.data_paths)
                 .map_err(|error| io_fault("open", b"", &error))?
                 .run(notebook_folder::pack)
                 .await?
+        } else if part.kind == PartKind::Result {
+            self.pack_result(&record, &mut part).await?
         } else {
-            self.pack_result_or_copy(waiting.number, record, &mut part).await?
+            self.pack_copy(waiting.number, &mut part).await?
         };
         if part.note.is_empty() {
             part.note = short_note(&skipped_note(&packed.skipped));
         }
-        part.folder = Some(packed.folder(owner));
+        let folder = record.folder_of(&packed)?;
+        if part.is_default && folder.files == 0 {
+            return Ok(PackedPart { number: waiting.number, part, source: None });
+        }
+        part.folder = Some(folder);
         Ok(PackedPart { number: waiting.number, part, source: Some(Arc::new(packed)) })
     }
 
-    async fn pack_result_or_copy(
+    async fn pack_result(
         &self,
-        number: u64,
-        record: OutboxRecord,
+        record: &OutboxRecord,
         part: &mut Part,
     ) -> Result<PackedFolder, Fault> {
-        let (directory, roots) = if part.kind == PartKind::Result {
-            let lease = self.outbox.lease();
-            (open_work_folder(&self.context.attempts, lease, &record.data_paths), record.outputs)
-        } else {
-            (Directory::open(&self.outbox.copy_path(number)), vec![String::new()])
-        };
-        let directory = directory.map_err(|error| io_fault("open", b"", &error))?;
-        let is_result = part.kind == PartKind::Result;
-        let restored =
-            if is_result { self.outbox.restored().await? } else { RestoredFiles::default() };
-        let listed = directory.run(move |directory| {
-            let Scan { entries, skipped, .. } = Scan::of_roots(directory, &roots)?;
-            Ok(ListedFiles { entries: restored.share(directory, &roots, entries), skipped })
-        });
-        let ListedFiles { entries, skipped } = listed.await?;
-        if is_result && record.has_whole_outputs {
-            part.kept_names = names_outside(&entries, record.checkpoint.as_ref());
+        let attempts = &self.context.attempts;
+        let work = open_work_folder(attempts, self.outbox.lease(), &record.data_paths)
+            .map_err(|error| io_fault("open", b"", &error))?;
+        let lister = Arc::new(OutputLister::of(attempts, &self.outbox).await?);
+        let shared = lister.clone();
+        let listed = work.run(move |work| shared.results(work)).await?;
+        lister.describe(&listed, part);
+        if record.has_whole_outputs {
+            part.kept_names = names_outside(&listed.entries, record.checkpoint.as_ref());
         }
-        let mut packed = directory.run(move |it| PackedFolder::of(it, &entries)).await?;
-        packed.skipped.extend(skipped);
-        add_skipped(part, &packed.skipped)?;
-        Ok(packed)
+        pack_entries(&work, listed.entries, listed.skipped, part).await
     }
 
-    async fn send_to_any(&self, packed: &PackedPart) -> Result<(), Fault> {
-        let delivery = Delivery {
-            write: &WriteRequest::of_part(packed.part.clone()),
-            source: packed.source.clone(),
-            progress: &Progress::default(),
-        };
-        self.context.stores.send_once(&delivery).await
+    async fn pack_copy(&self, number: u64, part: &mut Part) -> Result<PackedFolder, Fault> {
+        let copy = Directory::open(&self.outbox.copy_path(number))
+            .map_err(|error| io_fault("open", b"", &error))?;
+        let mut scan = copy.run(|copy| Scan::of_roots(copy, &[String::new()])).await?;
+        let skipped = std::mem::take(&mut scan.skipped);
+        pack_entries(&copy, scan.into_entries(), skipped, part).await
     }
+}
+
+async fn pack_entries(
+    directory: &Directory,
+    entries: Vec<Entry>,
+    skipped: Vec<Skipped>,
+    part: &mut Part,
+) -> Result<PackedFolder, Fault> {
+    let mut packed = directory.run(move |it| PackedFolder::of(it, &entries)).await?;
+    packed.skipped.extend(skipped);
+    add_skipped(part, &packed.skipped)?;
+    Ok(packed)
 }
 
 /// See [`Part::kept_names`].

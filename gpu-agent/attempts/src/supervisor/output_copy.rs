@@ -13,13 +13,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle, Thread};
 use std::time::Duration;
 
-use nix::unistd::{User, geteuid};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, mkdirat, open, openat, openat2};
 use rustix::io::Errno;
 use specs::id::Epoch;
 use specs::job::JobSpec;
-use specs::job::batch_script::{OutputNames, is_per_element};
-use specs::job::output_files::{Placeholders, placeholders};
+use specs::job::batch_script::is_per_element;
+use specs::job::output_files::placeholders;
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, LogStream};
 
@@ -28,6 +27,7 @@ use crate::isolation::sandbox::Sandbox;
 use crate::isolation::user::JobUser;
 use crate::lifecycle::refusal::Refusal;
 use crate::output::disk_cleanup::next_data;
+use crate::output::file_paths::{OutputFile, output_files};
 use crate::protocol::Assignment;
 
 /// How long the copy of the output to a file may stall while something waits for it.
@@ -166,71 +166,44 @@ fn open_destinations(
     sandbox: Option<&Sandbox>,
 ) -> Result<Vec<Destination>, Refusal> {
     let user = sandbox.map(Sandbox::user);
-    let launch = &assignment.launch;
-    let spec = &launch.spec;
-    let files = &spec.output_files;
+    let spec = &assignment.launch.spec;
+    let has_inherited = assignment.launch.files.as_ref().is_some_and(|it| it.outputs.is_some());
     let mut by_path: BTreeMap<PathBuf, Destination> = BTreeMap::new();
-    for (stream, pattern) in
-        [(LogStream::Stdout, &files.stdout), (LogStream::Stderr, &files.stderr)]
-    {
-        // The tasks of a batch script write through `srun`, on the first node.
-        if pattern.is_empty() || (spec.script.is_some() && !launch.has_tasks()) {
+    for OutputFile { stream, local_rank, path } in output_files(assignment, user) {
+        let path = workdir.join(path);
+        if path == Path::new("/dev/null") {
             continue;
         }
-        let truncates = assignment.epoch == Epoch(1) && has_one_writer(spec, pattern);
-        for local_rank in 0..spec.tasks_per_node {
-            let first_rank = u64::from(launch.node_rank) * u64::from(spec.tasks_per_node);
-            let values = Placeholders {
-                job: assignment.job,
-                name: spec.name(),
-                array_index: launch.array_index,
-                node: &assignment.node,
-                rank: first_rank + u64::from(local_rank),
-            };
-            let of_script = script_file(assignment, user, pattern);
-            let path = workdir.join(of_script.unwrap_or_else(|| values.expand(pattern)));
-            if path == Path::new("/dev/null") {
-                continue;
-            }
-            let log = File::open(attempts.output(assignment.lease, local_rank, stream)).map_err(
-                |error| Refusal::new(Cause::Disk, format!("cannot read a log: {error}")),
-            )?;
-            let source = Source { log, offset: 0, has_gap: false };
-            if let Some(known) = by_path.get_mut(&path) {
-                known.sources.push(source);
-                continue;
-            }
-            let opened = match path.strip_prefix(workdir).ok().filter(|_| spec.files.is_some()) {
-                Some(relative) => open_in_work_folder(workdir, relative, user),
-                None if spec.script_resources().is_some() => {
-                    create_parents(&path, workdir, sandbox).and_then(|()| open_file(&path, sandbox))
-                }
-                None => open_file(&path, sandbox),
-            };
-            let file = opened.map_err(|error| unwritable(&path, assignment, user, &error))?;
-            by_path
-                .insert(path.clone(), Destination { path, file, truncates, sources: vec![source] });
+        let log = File::open(attempts.output(assignment.lease, local_rank, stream))
+            .map_err(|error| Refusal::new(Cause::Disk, format!("cannot read a log: {error}")))?;
+        let source = Source { log, offset: 0, has_gap: false };
+        if let Some(known) = by_path.get_mut(&path) {
+            known.sources.push(source);
+            continue;
         }
+        let in_work_folder = path.strip_prefix(workdir).ok().filter(|_| spec.files.is_some());
+        let pattern = match stream {
+            LogStream::Stdout => &spec.output_files.stdout,
+            LogStream::Stderr => &spec.output_files.stderr,
+        };
+        let truncates = assignment.epoch == Epoch(1)
+            && has_one_writer(spec, pattern)
+            && !(has_inherited && in_work_folder.is_some());
+        let opened = match in_work_folder {
+            Some(relative) => open_in_work_folder(workdir, relative, user),
+            None if spec.script_resources().is_some() => {
+                create_parents(&path, workdir, sandbox).and_then(|()| open_file(&path, sandbox))
+            }
+            None => open_file(&path, sandbox),
+        };
+        let file = opened.map_err(|error| unwritable(&path, assignment, user, &error))?;
+        by_path.insert(path.clone(), Destination { path, file, truncates, sources: vec![source] });
     }
     // Only now is it certain that the attempt is not refused because of another file.
     for Destination { path, file, .. } in by_path.values().filter(|it| it.truncates) {
         truncate(file, user).map_err(|error| unwritable(path, assignment, user, &error))?;
     }
     Ok(by_path.into_values().collect())
-}
-
-/// The file of a batch script; none for another job.
-fn script_file(assignment: &Assignment, user: Option<&JobUser>, pattern: &str) -> Option<String> {
-    let launch = &assignment.launch;
-    let script = launch.spec.script.as_deref()?;
-    let user = match user {
-        Some(user) => user.name.clone(),
-        None => User::from_uid(geteuid()).ok().flatten().map(|own| own.name).unwrap_or_default(),
-    };
-    let node = &launch.master_address;
-    let names =
-        OutputNames { spec: &launch.spec, script, element: launch.array_index, node, user: &user };
-    Some(names.expand(pattern))
 }
 
 fn unwritable(

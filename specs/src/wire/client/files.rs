@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::bucket::BucketTaskView;
+use super::gap::Gap;
 use crate::codec::Blob;
 use crate::id::{AccountId, ControllerId, Epoch, JobId, Revision, StoreId};
 use crate::job::files::{Folder, size_text};
@@ -160,6 +161,8 @@ crate::message! {
         4 => parts: Vec<NodeFolder>,
         /// What was left out.
         5 => note: String,
+        /// The job's checkpoints are numbered from 1. Zero from a site of an earlier release.
+        2000 => number: u64,
     }
 
     pub struct DiscardedCheckpoint {
@@ -199,6 +202,11 @@ crate::message! {
         980 => buckets: Vec<BucketTaskView>,
         /// The successful rerun that takes the place of this element of an array.
         1050 => rerun: Option<JobId>,
+        2000 => gaps: Vec<Gap>,
+        /// The job names no outputs, and its new and changed files are its results.
+        2001 => has_default_results: bool,
+        /// The job whose checkpoint it starts from, until it has its own.
+        2002 => continues: Option<JobId>,
     }
 
     pub struct JobFilesViews {

@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::gap::Gap;
 use crate::codec::{Blob, OrDefault};
 use crate::fault::Fault;
 use crate::id::{Epoch, JobId, NodeId, RequestId, Revision, SiteId};
@@ -132,6 +133,8 @@ crate::message! {
     /// Stops attempts with notice, so that the next ones follow.
     pub struct JobRestart {
         1 => attempts: Vec<JobAttempt>,
+        /// The number of the checkpoint that the next attempt starts from; zero for the last one.
+        2000 => from_checkpoint: u64,
     }
 
     pub struct JobAttempt {
@@ -252,6 +255,7 @@ crate::message! {
         210 => silence: Option<Millis>,
         /// The address of an exposed job. Empty unless a gateway has announced itself.
         1700 => url: String,
+        2000 => gaps: Vec<Gap>,
     }
 
     pub struct JobLogs {

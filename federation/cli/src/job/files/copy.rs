@@ -15,7 +15,7 @@ use federation_terminal::options::local_path;
 use federation_terminal::output::{self, note};
 use specs::fault::FaultCode;
 use specs::id::{JobId, NodeId};
-use specs::job::files::normalize;
+use specs::job::files::{FileSpec, normalize};
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobState, JobView};
 
@@ -35,6 +35,9 @@ pub(crate) struct CopyArgs {
     /// Copy from the checkpoint, also if the path is among the outputs
     #[arg(long)]
     checkpoint: bool,
+    /// Copy from this kept checkpoint: its number or label in `job show`, or `previous`
+    #[arg(long, value_name = "NAME")]
+    from_checkpoint: Option<String>,
 }
 
 pub(crate) async fn run(app: &App, args: CopyArgs) -> Outcome<()> {
@@ -62,14 +65,16 @@ async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
     let mut client = app.client_for_waiting()?;
     client.require_version(ClusterVersion::FILES, FEATURE).await?;
     let shown_jobs = read(&mut client, text, EnvValues::Hidden, Extent::All).await?;
-    let files = shown_jobs.spec.files.as_deref().cloned().unwrap_or_default();
+    let no_files = FileSpec { keeps_no_outputs: true, ..FileSpec::default() };
+    let files = shown_jobs.spec.files.as_deref().unwrap_or(&no_files);
+    let is_checkpoint = args.checkpoint || args.from_checkpoint.is_some();
     let request = CopyRequest {
         path,
         node: args.node.clone(),
-        checkpoint: args.checkpoint,
+        checkpoint: is_checkpoint,
         timeout: app.timeout(),
     };
-    let copier = Copier::new(request, text, &files)?;
+    let copier = Copier::new(request, text, files)?.with_checkpoint(args.from_checkpoint.clone());
     let jobs = &shown_jobs.views.jobs;
     copier.request_snapshots(&mut client, text, jobs).await?;
     let reruns = reruns(&mut client, text, shown_jobs.spec.array).await?;
@@ -82,7 +87,7 @@ async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
         }
         let job = reruns.get(&job.id).unwrap_or(job);
         let has_succeeded = job.state == JobState::Finished && job.exit_code == Some(0);
-        if !args.checkpoint && job.state.is_terminal() && !has_succeeded {
+        if !is_checkpoint && job.state.is_terminal() && !has_succeeded {
             let name = documents::job::name(job);
             note(&format!("warning: {name} did not succeed, so its results may be incomplete"));
         }

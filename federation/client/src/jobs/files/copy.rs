@@ -14,16 +14,17 @@ use specs::fault::FaultCode;
 use specs::id::NodeId;
 use specs::job::files::{FileSpec, is_within, shown, size_text};
 use specs::unit::Millis;
-use specs::wire::client::{JobFilesView, JobSelector, JobView, ResultState};
+use specs::wire::client::{CheckpointView, Gap, JobFilesView, JobSelector, JobView, ResultState};
 use specs::wire::method::rpc;
 use specs::wire::parts::NodeFolder;
 
-use super::OpenParts;
+use super::fetch::FetchTarget;
 use super::notices::FileNotices;
-use super::results::{SettledFiles, settled};
+use super::results::{SettledFiles, explains_results, settled};
 use super::store_access::{STORE_PATIENCE, StoreAccess};
+use super::{OpenParts, checkpoints};
 use crate::display::files_text;
-use crate::documents::job;
+use crate::documents::job::{self, gap_warning};
 use crate::documents::job_files::results_text;
 use crate::{Client, ClientError, ClientResult};
 
@@ -39,10 +40,15 @@ pub struct CopyRequest {
     pub timeout: Option<Millis>,
 }
 
+#[derive(Clone)]
 pub struct Copier {
     path: String,
     node: Option<NodeId>,
     is_output: bool,
+    /// The job names no outputs. Only its site knows whether it has default results.
+    is_default: bool,
+    /// The name of the checkpoint to read, instead of the newest that has the path.
+    selected: Option<String>,
     /// The checkpoint's path, if it overlaps `path`.
     checkpoint: Option<String>,
     timeout: Option<Millis>,
@@ -62,6 +68,7 @@ enum SourceKind {
     EarlierOutputs,
     LastCheckpoint,
     EarlierCheckpoint,
+    ResultsAndCheckpoint,
 }
 
 impl std::fmt::Display for SourceKind {
@@ -72,6 +79,7 @@ impl std::fmt::Display for SourceKind {
             Self::EarlierOutputs => "the outputs of earlier attempts",
             Self::LastCheckpoint => "the last checkpoint",
             Self::EarlierCheckpoint => "an earlier checkpoint",
+            Self::ResultsAndCheckpoint => "the results and the last checkpoint",
         })
     }
 }
@@ -84,6 +92,7 @@ struct SelectedFiles {
     loss: Option<ClientError>,
     /// The outputs may contain a checkpoint that was being written.
     may_be_torn: bool,
+    gaps: Vec<Gap>,
 }
 
 /// Selected files at the stores of a site.
@@ -122,8 +131,21 @@ impl Copier {
         let is_output = outputs.iter().any(|it| overlaps(it, &path));
         let checkpoint = files.checkpoint.as_ref().map(|it| it.path.clone());
         let checkpoint = checkpoint.filter(|it| overlaps(it, &path));
-        if is_output || checkpoint.is_some() {
-            return Ok(Self { path, node, is_output, checkpoint, timeout });
+        let is_default = files.outputs.is_empty()
+            && !files.keeps_no_outputs
+            && !args.checkpoint
+            && checkpoint.as_ref().is_none_or(|it| !is_within(&path, it));
+        if is_output || is_default || checkpoint.is_some() {
+            let is_output = is_output || is_default;
+            return Ok(Self {
+                path,
+                node,
+                is_output,
+                is_default,
+                selected: None,
+                checkpoint,
+                timeout,
+            });
         }
         if args.checkpoint {
             let message = format!("{text} has no checkpoint at `{}`", shown(&path));
@@ -132,15 +154,17 @@ impl Copier {
         let sent = files.outputs.iter().chain(files.checkpoint.iter().map(|it| &it.path));
         let sent: Vec<&str> = sent.map(|path| shown(path)).collect();
         if sent.is_empty() {
-            let failure =
-                ClientError::new(FaultCode::NotFound, format!("{text} has no outputs to copy"));
-            return Err(
-                failure.with_hint("name them in `spec.outputs`, or with `job run --outputs`")
-            );
+            return Err(no_outputs(text));
         }
         let message = format!("`{path}` is not in the outputs or the checkpoint of {text}");
         Err(ClientError::new(FaultCode::NotFound, message)
             .with_hint(format!("it has: {}", sent.join(", "))))
+    }
+
+    /// Reads the checkpoint with that name. Call this on a copier of checkpoints.
+    #[must_use]
+    pub fn with_checkpoint(self, name: Option<String>) -> Self {
+        Self { selected: name, ..self }
     }
 
     /// Asks the jobs that still run to send their current outputs.
@@ -150,10 +174,54 @@ impl Copier {
         text: &str,
         jobs: &[JobView],
     ) -> ClientResult<()> {
-        if self.is_output && jobs.iter().any(|job| !job.state.is_terminal()) {
-            client.call(rpc::FilesSnapshot, &JobSelector { text: text.to_owned() }).await?;
+        let active = jobs.iter().find(|job| !job.state.is_terminal());
+        let Some(job) = active.filter(|_| self.is_output) else { return Ok(()) };
+        if self.is_default {
+            let views = super::read(client, &job.id.to_string()).await?.jobs;
+            if views.iter().all(|view| !view.has_default_results) {
+                return Ok(());
+            }
         }
+        client.call(rpc::FilesSnapshot, &JobSelector { text: text.to_owned() }).await?;
         Ok(())
+    }
+
+    /// Copies all results of a job that has ended, if it has any. Its gaps are not reported again.
+    pub async fn fetch(
+        client: &mut Client,
+        job: &JobView,
+        target: &FetchTarget,
+    ) -> ClientResult<()> {
+        let name = job::name(job);
+        let mut notices = FileNotices::new(client);
+        let SettledFiles { view, stores } =
+            settled(client, job, &mut notices, Some(STORE_PATIENCE)).await?;
+        if view.all_results().all(|part| part.folder.files == 0) {
+            client.note(&format!("{name} has no results to copy"));
+            return Ok(());
+        }
+        let copier = Self {
+            path: String::new(),
+            node: None,
+            is_output: true,
+            is_default: view.has_default_results,
+            selected: None,
+            checkpoint: None,
+            timeout: None,
+        };
+        let access = StoreAccess::new(client, stores, None);
+        let mut files = access.run(copier.select(client, &access.stores, job, view)).await?;
+        for path in target.spare_changes(&mut files.selection) {
+            client.note(&format!(
+                "warning: `{path}` has changed here since the submission, and stays as it is; to get \
+                 the job's version, use `federation job cp {}:{path} DEST`",
+                job.id
+            ));
+        }
+        files.source.note.clear();
+        let files = SelectedFiles { gaps: Vec::new(), loss: None, ..files };
+        let mode = UnpackMode::UpdateUntil(target.submitted_at);
+        access.run(copier.copy_to(client, job, files, &target.folder, mode)).await
     }
 
     pub async fn copy(
@@ -163,7 +231,7 @@ impl Copier {
         destination: &Path,
     ) -> ClientResult<()> {
         let StoredSelection { access, files } = self.open(client, job).await?;
-        access.run(self.copy_to(client, job, files, destination)).await
+        access.run(self.copy_to(client, job, files, destination, UnpackMode::Update)).await
     }
 
     /// Selects the files of one job, once they are at home.
@@ -173,19 +241,25 @@ impl Copier {
         let SettledFiles { view, stores } =
             settled(client, job, &mut notices, Some(patience)).await?;
         let access = StoreAccess::new(client, stores, self.timeout);
-        let files = access.run(self.select(&access.stores, job, view)).await?;
+        let mut copier = self.clone();
+        if self.is_default && !view.has_default_results {
+            self.checkpoint.as_ref().ok_or_else(|| no_outputs(&job::name(job)))?;
+            copier = Self { is_output: false, is_default: false, ..copier };
+        }
+        let files = access.run(copier.select(client, &access.stores, job, view)).await?;
         Ok(StoredSelection { access, files })
     }
 
     async fn select(
         &self,
+        client: &Client,
         stores: &Stores,
         job: &JobView,
         view: JobFilesView,
     ) -> ClientResult<SelectedFiles> {
         let name = job::name(job);
         let mut source = self.source(&view, &name)?;
-        if source.what == SourceKind::LastCheckpoint {
+        if source.what == SourceKind::LastCheckpoint && self.selected.is_none() {
             source = self.newest_checkpoint(stores, &view).await?.unwrap_or(source);
         }
         let is_checkpoint =
@@ -198,10 +272,22 @@ impl Copier {
             source.parts.retain(|part| part.node.as_ref() == Some(node));
         }
         let parts = OpenParts::with_earlier(stores, &source.parts, earlier).await?;
-        let mut selection = parts.select(&self.path, OnConflict::Fail)?;
-        // A checkpoint's files may be open to all users of the job's container.
+        let mut selection = match parts.select(&self.path, OnConflict::Fail) {
+            // Nobody has asked for these files, so one of them must not withhold the others.
+            Err(conflict) if self.is_default && !is_checkpoint => {
+                client.note(&format!(
+                    "warning: {}; the first is copied, and --node selects another",
+                    conflict.message
+                ));
+                parts.select(&self.path, OnConflict::KeepFirst)?
+            }
+            selected => selected?,
+        };
+        // Files that an attempt restores may be open to all users of the job's container.
+        let has_image = job.attempts.iter().any(|attempt| attempt.image.is_some());
+        let may_be_open = is_checkpoint || (has_image && !view.checkpoints.is_empty());
         let entries = selection.entries.iter_mut().map(|selected| &mut selected.entry);
-        for entry in entries.filter(|it| is_checkpoint && it.mode & 0o002 != 0) {
+        for entry in entries.filter(|it| may_be_open && it.mode & 0o002 != 0) {
             entry.mode &= !0o022;
         }
         if selection.entries.is_empty() && !selection.skipped_links.is_empty() {
@@ -220,9 +306,11 @@ impl Copier {
         let is_partial = view.result_state == ResultState::Lost && self.is_output && !is_checkpoint;
         let loss =
             is_partial.then(|| ClientError::new(FaultCode::NotFound, results_text(&view, &name)));
-        let may_be_torn =
-            !is_checkpoint && job.exit_code != Some(0) && !view.checkpoints.is_empty();
-        Ok(SelectedFiles { parts, selection, source, loss, may_be_torn })
+        let may_be_torn = !is_checkpoint
+            && !self.is_default
+            && job.exit_code != Some(0)
+            && !view.checkpoints.is_empty();
+        Ok(SelectedFiles { parts, selection, source, loss, may_be_torn, gaps: view.gaps })
     }
 
     async fn copy_to(
@@ -231,8 +319,9 @@ impl Copier {
         job: &JobView,
         files: SelectedFiles,
         destination: &Path,
+        mode: UnpackMode,
     ) -> ClientResult<()> {
-        let SelectedFiles { parts, selection, source, loss, may_be_torn } = files;
+        let SelectedFiles { parts, selection, source, loss, may_be_torn, gaps } = files;
         let name = job::name(job);
         for link in &selection.skipped_links {
             let link = path::display(link);
@@ -242,7 +331,7 @@ impl Copier {
         let entries = selection.entries.iter().map(|selected| &selected.entry);
         let count = entries.clone().filter(|entry| entry.kind != EntryKind::Directory).count();
         let size = size_text(entries.map(|entry| entry.bytes).sum());
-        let unchanged = self.write(&parts, selection, destination).await?;
+        let unchanged = self.write(&parts, selection, destination, mode).await?;
         let files = files_text(count as u64);
         let kept = if unchanged == 0 { String::new() } else { format!("; {unchanged} unchanged") };
         client.note(&format!("copied {files}, {size}, from {} of {name}{kept}", source.what));
@@ -253,10 +342,12 @@ impl Copier {
                 shown(path)
             ));
         }
+        gaps.iter().for_each(|gap| client.note(&gap_warning(&name, gap)));
         if let Some(loss) = loss {
             return Err(loss);
         }
-        if !source.note.is_empty() {
+        let is_explained = source.what == SourceKind::Results && explains_results(&gaps);
+        if !source.note.is_empty() && !is_explained {
             client.note(&format!("warning: {}", source.note));
         }
         Ok(())
@@ -284,29 +375,51 @@ impl Copier {
         Ok(None)
     }
 
-    fn source(&self, view: &JobFilesView, name: &str) -> ClientResult<CopySource> {
+    fn output_source(&self, view: &JobFilesView) -> Option<CopySource> {
         let has_results = matches!(view.result_state, ResultState::AtHome | ResultState::Lost);
-        if self.is_output && has_results && !view.results.is_empty() {
+        if has_results && !view.results.is_empty() {
             let note = view.result_note.clone();
-            return Ok(CopySource { parts: view.results.clone(), what: SourceKind::Results, note });
-        }
-        if self.is_output && !view.snapshot.is_empty() {
-            let note = view.snapshot_note.clone();
-            return Ok(CopySource {
-                parts: view.snapshot.clone(),
-                what: SourceKind::CurrentOutputs,
+            return Some(CopySource {
+                parts: view.results.clone(),
+                what: SourceKind::Results,
                 note,
             });
         }
+        let note = view.snapshot_note.clone();
+        if !view.snapshot.is_empty() {
+            let parts = view.snapshot.clone();
+            return Some(CopySource { parts, what: SourceKind::CurrentOutputs, note });
+        }
         let is_inside = self.checkpoint.as_ref().is_some_and(|it| is_within(&self.path, it));
         let is_current = has_results || view.result_state == ResultState::Expected;
-        if self.is_output && is_current && !is_inside && view.earlier.is_some() {
-            let note = view.snapshot_note.clone();
-            return Ok(CopySource { parts: Vec::new(), what: SourceKind::EarlierOutputs, note });
+        (is_current && !is_inside && view.earlier.is_some()).then(|| CopySource {
+            parts: Vec::new(),
+            what: SourceKind::EarlierOutputs,
+            note,
+        })
+    }
+
+    fn source(&self, view: &JobFilesView, name: &str) -> ClientResult<CopySource> {
+        if let Some(selected) = &self.selected {
+            let CheckpointView { parts, note, .. } = checkpoints::find(view, selected)?.clone();
+            let is_last = view.checkpoints.last().is_some_and(|last| last.parts == parts);
+            let what =
+                if is_last { SourceKind::LastCheckpoint } else { SourceKind::EarlierCheckpoint };
+            return Ok(CopySource { parts, what, note });
         }
-        // A checkpoint does not stand in for the outputs around it.
-        let wants_checkpoint =
-            self.checkpoint.is_some() && (!self.is_output || !self.path.is_empty());
+        if let Some(mut source) = self.output_source(view).filter(|_| self.is_output) {
+            // A job without named outputs has its checkpoint among the files that it leaves.
+            let last =
+                view.checkpoints.last().filter(|_| self.is_default && self.checkpoint.is_some());
+            if let Some(last) = last {
+                source.parts.extend(last.parts.iter().cloned());
+                source.what = SourceKind::ResultsAndCheckpoint;
+            }
+            return Ok(source);
+        }
+        // A checkpoint does not stand in for the named outputs around it.
+        let wants_checkpoint = self.checkpoint.is_some()
+            && (!self.is_output || self.is_default || !self.path.is_empty());
         if let Some(last) = view.checkpoints.last().filter(|_| wants_checkpoint) {
             let note = view.checkpoint_note.clone();
             return Ok(CopySource {
@@ -315,7 +428,7 @@ impl Copier {
                 note,
             });
         }
-        if !self.is_output {
+        if !self.is_output || (self.is_default && wants_checkpoint) {
             let failure = ClientError::new(
                 FaultCode::NotFound,
                 format!("no checkpoint of {name} has reached this site"),
@@ -325,6 +438,12 @@ impl Copier {
         if view.result_state == ResultState::Expected && !view.snapshot_note.is_empty() {
             let message = format!("cannot read the outputs of {name}: {}", view.snapshot_note);
             return Err(ClientError::new(FaultCode::NotFound, message));
+        }
+        if self.is_default && view.result_state == ResultState::Absent {
+            let failure =
+                ClientError::new(FaultCode::NotFound, format!("{name} has no results to copy"));
+            let lost = view.gaps.first().map(|gap| gap.message.as_str());
+            return Err(failure.with_hint(lost.unwrap_or("it has left no new or changed file")));
         }
         let waits = view.result_state == ResultState::WaitsForSpace;
         let code = if waits { FaultCode::DiskFull } else { FaultCode::NotFound };
@@ -337,6 +456,7 @@ impl Copier {
         parts: &OpenParts,
         selection: Selection,
         destination: &Path,
+        mode: UnpackMode,
     ) -> ClientResult<usize> {
         let is_folder = destination.is_dir() || destination.as_os_str().as_bytes().ends_with(b"/");
         let mut folder = destination;
@@ -355,8 +475,13 @@ impl Copier {
         let opened = fs::create_dir_all(folder).and_then(|()| Directory::open(folder));
         let directory =
             opened.map_err(|error| ClientError::file("create the folder", folder, &error))?;
-        Ok(unpack(&parts.folders, selection, &directory, name, UnpackMode::Update).await?)
+        Ok(unpack(&parts.folders, selection, &directory, name, mode).await?)
     }
+}
+
+fn no_outputs(job: &str) -> ClientError {
+    ClientError::new(FaultCode::NotFound, format!("{job} has no outputs to copy"))
+        .with_hint("name them in `spec.outputs`, or with `job run --outputs`")
 }
 
 fn overlaps(one: &str, other: &str) -> bool {

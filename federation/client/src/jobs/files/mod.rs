@@ -1,10 +1,12 @@
 //! The files that travel with a job.
 
+pub mod checkpoints;
 pub mod copy;
 pub mod data_import;
 mod data_scan;
 pub mod data_transfer;
 pub mod exports;
+pub mod fetch;
 mod ignored;
 pub mod list;
 mod local;

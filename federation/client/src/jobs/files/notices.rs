@@ -20,7 +20,7 @@ const DOWN_SPAN_MIN: Millis = Millis(1_500);
 /// An import or an export is first reported after this time, and then at intervals.
 const BUCKET_QUIET_SPAN: Millis = Millis(1_500);
 const BUCKET_INTERVAL: Millis = Millis(10_000);
-/// Most warnings about checkpoints in one command. An array may have thousands.
+/// Most warnings about files in one command. An array may have thousands.
 const WARNINGS_MAX: usize = 20;
 
 pub(crate) struct FileNotices {
@@ -119,14 +119,18 @@ impl FileNotices {
     }
 
     fn warn(&mut self, text: String) {
+        self.warn_once(format!("warning: {text}"));
+    }
+
+    pub(super) fn warn_once(&mut self, text: String) {
         if self.warnings.len() >= WARNINGS_MAX || self.warnings.contains(&text) {
             return;
         }
-        self.observer.note(&format!("warning: {text}"));
+        self.observer.note(&text);
         self.warnings.insert(text);
         if self.warnings.len() == WARNINGS_MAX {
             self.observer
-                .note("further warnings about checkpoints are left out; see `federation job show`");
+                .note("further warnings about files are left out; see `federation job show`");
         }
     }
 

@@ -3,7 +3,9 @@
 use fabric_files::select::OnConflict;
 use specs::fault::FaultCode;
 use specs::unit::Millis;
-use specs::wire::client::{BucketTaskState, JobFilesQuery, JobFilesView, JobView, ResultState};
+use specs::wire::client::{
+    BucketTaskState, Gap, GapKind, JobFilesQuery, JobFilesView, JobView, ResultState,
+};
 use specs::wire::method::rpc;
 use specs::wire::parts::StoreAddress;
 
@@ -11,7 +13,7 @@ use super::notices::FileNotices;
 use super::store_access::StoreAccess;
 use super::{OpenParts, exports, has_files, stores_to_read};
 use crate::display::after_colon;
-use crate::documents::job;
+use crate::documents::job::{self, gap_warning};
 use crate::documents::job_files::results_text;
 use crate::jobs::wait::poll_until_answered;
 use crate::{Client, ClientError, ClientResult};
@@ -67,27 +69,33 @@ pub(crate) async fn settled(
 }
 
 /// Waits for the results of jobs that have ended, and for their exports. Returns why some of them
-/// cannot be used.
+/// cannot be used. Brings the gaps of the jobs up to date, and reports them.
 pub(crate) async fn wait_for(
     client: &mut Client,
-    ends: &[JobView],
+    ends: &mut [JobView],
     notices: &mut FileNotices,
 ) -> ClientResult<Vec<String>> {
     let mut problems = Vec::new();
-    for job in ends.iter().filter(|job| has_files(job)) {
+    let is_single = ends.len() == 1;
+    for job in ends.iter_mut().filter(|job| has_files(job)) {
         let name = job::name(job);
         let SettledFiles { view, stores } = settled(client, job, notices, None).await?;
         notices.report_checkpoints(&view, &name);
+        job.gaps.clone_from(&view.gaps);
+        // The others have messages of their own.
+        let of_results = view.gaps.iter().filter(|gap| explains_results(std::slice::from_ref(gap)));
+        of_results.for_each(|gap| notices.warn_once(gap_warning(&name, gap)));
         if matches!(view.result_state, ResultState::Lost | ResultState::WaitsForSpace) {
             problems.push(results_text(&view, &name));
             continue;
         }
-        if !view.result_note.is_empty() {
+        if !view.result_note.is_empty() && !explains_results(&view.gaps) {
             client.note(&format!("warning: the results of {name}: {}", view.result_note));
         }
         let view = Box::pin(exports::ended(client, view, notices)).await?;
+        job.gaps.clone_from(&view.gaps);
         problems.extend(exports::failures(&view));
-        if ends.len() == 1 {
+        if is_single {
             let others = view.exports().filter(|it| it.state != BucketTaskState::Failed);
             others.for_each(|export| client.note(&export.to_string()));
         }
@@ -100,11 +108,21 @@ pub(crate) async fn wait_for(
             let conflict = selected.await.err().filter(|it| it.code() == FaultCode::Conflict);
             let conflict =
                 conflict.filter(|it| view.exports().all(|export| export.note != it.message()));
-            problems
-                .extend(conflict.map(|it| format!("in the results of {name}, {}", it.message())));
+            let conflict = conflict.map(|it| format!("in the results of {name}, {}", it.message()));
+            match conflict {
+                Some(text) if view.has_default_results => {
+                    notices.warn_once(format!("warning: {text}"))
+                }
+                conflict => problems.extend(conflict),
+            }
         }
     }
     Ok(problems)
+}
+
+/// True if one of the gaps says what the results lack.
+pub(super) fn explains_results(gaps: &[Gap]) -> bool {
+    gaps.iter().any(|gap| !gap.is(GapKind::UnstoredCheckpoint) && !gap.is(GapKind::FailedExport))
 }
 
 /// Why the results of a job that has ended are not at home, or not in their bucket.

@@ -283,6 +283,7 @@ mod tests {
 
     fn warnings(from: &Path, to: &str, output: &str) -> Vec<String> {
         let checkpoint = CheckpointSpec {
+            omits_outputs: false,
             path: "ckpt".into(),
             keep: 1,
             is_sharded: false,

@@ -68,8 +68,8 @@ impl Follower {
         if self.only.is_some_and(|only| only < end.epoch) {
             return Ok(None);
         }
-        let jobs = vec![end];
-        let result_problems = Box::pin(results::wait_for(client, &jobs, &mut notices)).await?;
+        let mut jobs = vec![end];
+        let result_problems = Box::pin(results::wait_for(client, &mut jobs, &mut notices)).await?;
         Ok(Some(CompletedJobs { jobs, result_problems }))
     }
 

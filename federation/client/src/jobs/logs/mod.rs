@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use specs::fault::FaultCode;
 use specs::id::{Epoch, JobId};
-use specs::unit::Millis;
+use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::LogStream;
 use specs::wire::client::{JobLogs, JobState, JobView};
 use specs::wire::method::rpc;
@@ -170,6 +170,37 @@ pub async fn read<W: LogWriter>(
     // A finished job has a reason only if something may be wrong with its output.
     if view.state == JobState::Finished && !view.reason.is_empty() {
         client.note(&format!("{}: {}", job::name(view), view.reason));
+    }
+    Ok(())
+}
+
+/// Writes the output of each attempt before the last one that has started, after a note that names
+/// it. An output that cannot be read is reported.
+pub async fn read_earlier<W: LogWriter>(
+    client: &mut Client,
+    writer: &mut W,
+    view: &JobView,
+    selection: Selection,
+) -> Result<(), W::Error> {
+    selection.check(view)?;
+    for epoch in (1..view.epoch.0).map(Epoch) {
+        // A job lists only its latest attempts.
+        let attempt = view.attempts.iter().find(|attempt| attempt.epoch == epoch);
+        if attempt.is_some_and(|attempt| attempt.started_at == Timestamp::ZERO) {
+            continue;
+        }
+        // An elastic job has a task only at some sizes.
+        let Ok(readers) = selection.readers(view, epoch) else { continue };
+        client.note(&format!("attempt {epoch}:"));
+        if let Err(failure) = write_all(client, writer, readers, epoch).await? {
+            client.note(&format!(
+                "warning: the output of attempt {epoch} is incomplete: {}",
+                failure.message()
+            ));
+        }
+    }
+    if view.epoch > Epoch(1) {
+        client.note(&format!("attempt {}:", view.epoch));
     }
     Ok(())
 }

@@ -6,16 +6,18 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use federation_state::command::{EndFileWaits, JobFileWait};
+use federation_state::rules::files::carried_outputs::snapshot_order;
 use federation_state::rules::files::inputs::{Readiness, readiness};
 use federation_state::rules::files::parts::former_host;
 use federation_state::state::{
     Attempt, FileWait, FileWaitKind, JobFiles, NodeRequest, RequestedAttempt, State,
 };
 use specs::id::{Epoch, JobId, NodeId, Revision, SiteId};
+use specs::job::output_rules::OutputRules;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, NodeReport};
 use specs::wire::parts::{
-    AbandonedAttempt, PENDING_MAX, PeerFiles, PendingFiles, STORES_MAX, StoreAddress,
+    AbandonedAttempt, PENDING_MAX, PeerFiles, PendingFiles, STORES_MAX, SnapshotOrder, StoreAddress,
 };
 use specs::wire::peer::{PeerOrders, PeerReport};
 
@@ -31,6 +33,8 @@ pub(super) const HOLDER_SILENCE: Millis = Millis(15_000);
 pub(super) const HANDOVER: Millis = Millis(2_000);
 /// After the loss of a node, a host that cannot tell what it holds is waited for this long.
 const UNCERTAIN_WAIT: Millis = Millis(10_000);
+/// Files that no store has taken for this long count as a gap. A lack of space counts at once.
+const BLOCKED_SPAN: Millis = Millis(15_000);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FilesInTransit {
@@ -42,7 +46,7 @@ pub(crate) struct FilesInTransit {
     /// See [`PeerFiles::checks_copies`].
     pub(super) checks_copies: BTreeMap<SiteId, bool>,
     /// As a host: the snapshots that each home requests.
-    snapshots: BTreeMap<SiteId, BTreeMap<JobId, Revision>>,
+    snapshots: BTreeMap<SiteId, BTreeMap<JobId, SnapshotOrder>>,
     /// As a home: the last report of pending files for each attempt.
     sightings: BTreeMap<(JobId, Epoch), Sighting>,
     /// When this leader first saw each wait.
@@ -77,6 +81,8 @@ struct HeldFiles {
 #[derive(Debug, Clone)]
 struct Sighting {
     at: Instant,
+    /// Since when all reports have had an obstacle.
+    blocked_since: Instant,
     pending: PendingFiles,
 }
 
@@ -149,7 +155,7 @@ impl FilesInTransit {
     }
 
     pub(crate) fn handle_peer_orders(&mut self, orders: &PeerOrders) {
-        let requests = orders.snapshots.iter().map(|order| (order.job, order.request));
+        let requests = orders.snapshots.iter().map(|order| (order.job, *order));
         self.snapshots.insert(orders.home.clone(), requests.collect());
     }
 
@@ -160,12 +166,15 @@ impl FilesInTransit {
             if attempt.is_none_or(|attempt| attempt.host != *host) {
                 continue;
             }
-            let new = Sighting { at: now, pending: pending.clone() };
+            let new = Sighting { at: now, blocked_since: now, pending: pending.clone() };
             let known = self.sightings.entry((pending.job, pending.epoch)).or_insert(new.clone());
             // Of several holders, one with an obstacle is the most informative.
             let is_recent = now.since(known.at) < Millis(CURRENT_FOR.0 / 4);
             if !is_recent || known.pending.obstacle.is_empty() || !pending.obstacle.is_empty() {
-                *known = new;
+                let is_blocked =
+                    !known.pending.obstacle.is_empty() && now.since(known.at) < CURRENT_FOR;
+                let blocked_since = if is_blocked { known.blocked_since } else { now };
+                *known = Sighting { blocked_since, ..new };
             }
         }
     }
@@ -233,8 +242,13 @@ impl FilesInTransit {
     ) -> bool {
         if timer.wait.kind == FileWaitKind::Results {
             let has_results = state.job_files.get(&id).is_some_and(JobFiles::has_last_results);
-            return (has_results || self.is_abandoned(state, id, timer.wait.epoch))
-                && clock.now.since(timer.held_at.unwrap_or(clock.reign)) >= HANDOVER;
+            if has_results || self.is_abandoned(state, id, timer.wait.epoch) {
+                return clock.now.since(timer.held_at.unwrap_or(clock.reign)) >= HANDOVER;
+            }
+            // An agent of an earlier release never sends default results.
+            if !output_rules(state, id).has_default_results {
+                return false;
+            }
         }
         let attempt = state.jobs.get(&id).and_then(|job| job.attempt(timer.wait.epoch));
         let Some(attempt) = attempt else { return false };
@@ -274,6 +288,21 @@ impl FilesInTransit {
         (now.since(sighting.at) < CURRENT_FOR).then_some(&sighting.pending)
     }
 
+    /// The files of the attempt, if no store takes them.
+    pub(crate) fn blocked(&self, now: Instant, job: JobId, epoch: Epoch) -> Option<&PendingFiles> {
+        let pending = self.of_attempt(now, job, epoch).filter(|it| !it.obstacle.is_empty())?;
+        let Sighting { at, blocked_since, .. } = self.sightings.get(&(job, epoch))?;
+        (pending.waits_for_space || at.since(*blocked_since) >= BLOCKED_SPAN).then_some(pending)
+    }
+
+    /// The jobs that have such files.
+    pub(crate) fn blocked_jobs(&self, now: Instant) -> impl Iterator<Item = JobId> {
+        let attempts = self.sightings.keys();
+        attempts
+            .filter(move |(job, epoch)| self.blocked(now, *job, *epoch).is_some())
+            .map(|it| it.0)
+    }
+
     pub(crate) fn on_node(&self, node: &NodeId) -> &[PendingFiles] {
         self.nodes.get(node).map_or(&[], |held| &held.pending)
     }
@@ -304,15 +333,22 @@ impl FilesInTransit {
         limits.collect()
     }
 
-    /// The latest request for a snapshot of the job; zero if there is none.
-    pub(crate) fn snapshot_request(&self, state: &State, home: &SiteId, job: JobId) -> Revision {
-        let request = if state.is_own(home) {
-            state.job_files.get(&job).map(|record| record.snapshot_request)
-        } else {
-            self.snapshots.get(home).and_then(|requests| requests.get(&job)).copied()
-        };
-        request.unwrap_or_default()
+    /// What the job's home requests.
+    pub(crate) fn snapshot_order(
+        &self,
+        state: &State,
+        home: &SiteId,
+        job: JobId,
+    ) -> Option<SnapshotOrder> {
+        if state.is_own(home) {
+            return snapshot_order(state, job);
+        }
+        self.snapshots.get(home)?.get(&job).copied()
     }
+}
+
+fn output_rules(state: &State, job: JobId) -> OutputRules {
+    state.job_files.get(&job).map(JobFiles::output_rules).unwrap_or_default()
 }
 
 /// True if the files, which `host` reports, are a checkpoint or earlier outputs that a job waits for.
@@ -321,11 +357,17 @@ fn is_awaited(state: &State, host: &SiteId, pending: &PendingFiles) -> bool {
     let attempt = state.jobs.get(&pending.job).and_then(|job| job.attempt(pending.epoch));
     let attempt = attempt.filter(|it| it.host == *host && state.is_own(&pending.home));
     let Some(attempt) = attempt else { return false };
+    let rules = output_rules(state, pending.job);
+    let has_space = !pending.waits_for_space;
     match wait.kind {
         FileWaitKind::Inputs => false,
+        FileWaitKind::Checkpoint if rules.restores_any() && has_space => {
+            pending.epoch == wait.epoch
+        }
+        FileWaitKind::Results if rules.has_default_results => has_space,
         FileWaitKind::Checkpoint if pending.waits_for_space && has_lost_node(attempt) => false,
         FileWaitKind::Checkpoint => pending.epoch == wait.epoch && !pending.lacks_checkpoint,
-        FileWaitKind::Results => pending.epoch != wait.epoch && !pending.waits_for_space,
+        FileWaitKind::Results => pending.epoch != wait.epoch && has_space,
     }
 }
 

@@ -201,10 +201,14 @@ impl Leader {
         for lease in state.leases_of(&report.node) {
             let Some(files) = &lease.spec.files else { continue };
             has_files = true;
-            if files.sends_files() {
-                let snapshot =
-                    self.files.in_transit.snapshot_request(state, &lease.home, lease.job);
-                attempts.push(SendingAttempt { lease: lease.id, snapshot });
+            let rules = lease.files.as_ref().map(|files| files.output_rules.0).unwrap_or_default();
+            if files.sends_files() || rules.has_default_results {
+                let order = self.files.in_transit.snapshot_order(state, &lease.home, lease.job);
+                attempts.push(SendingAttempt {
+                    lease: lease.id,
+                    snapshot: order.map(|it| it.request).unwrap_or_default(),
+                    checkpoint_at: order.map(|it| it.checkpoint_at).unwrap_or_default(),
+                });
             }
         }
         let prefetch = self.files.prefetch_orders.for_node(&report.node);

@@ -7,6 +7,7 @@ use federation_state::apply::peering::host::{Admission, Specs, in_use, judge};
 use federation_state::command::{ApplyPeerOrders, AttemptKey, AttemptLimit, GuestSignals};
 use federation_state::rules::peer_proofs;
 use federation_state::state::{GuestKey, State};
+use specs::codec::OrDefault;
 use specs::id::{Epoch, JobId, Revision, SiteId};
 use specs::job::packed::PackedSpec;
 use specs::job::user_signal::SIGNAL_ORDERS_MAX;
@@ -175,6 +176,15 @@ fn storable_order(state: &State, order: &LoanOrder, spec: Option<&StorableSpec>)
     }
     if state.version < ClusterVersion::COPIES {
         body.files.iter_mut().for_each(|it| it.loss_notice.clear());
+    }
+    if let Some(files) = body.files.as_mut().filter(|_| state.version < ClusterVersion::V35) {
+        files.output_rules = OrDefault::default();
+        files.outputs = None;
+        files
+            .inputs
+            .iter_mut()
+            .flat_map(|it| &mut it.earlier)
+            .for_each(|it| it.attempt_sizes.clear());
     }
     if state.version < ClusterVersion::RECALLS {
         body.notice = None;

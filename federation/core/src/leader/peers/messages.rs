@@ -6,6 +6,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use federation_state::apply::address::own_addresses;
+use federation_state::rules::files::carried_outputs::snapshot_order;
 use federation_state::rules::isolation::has_fixed_work_folder;
 use federation_state::rules::{
     cpu_jobs, credentials, data_sets, engines, host_network, lend, network, peer_proofs, recall,
@@ -20,7 +21,6 @@ use specs::unit::GpuCount;
 use specs::usage::{LoanBilling, WITHHELD};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, DesiredState, NodeFacts, Outcome};
-use specs::wire::parts::SnapshotOrder;
 use specs::wire::peer::{
     ClassCapacity, Demand, GrantReport, GuestReport, LoanBody, LoanOrder, Loans, PeerOrders,
     PeerReport, Slot,
@@ -184,10 +184,7 @@ pub(super) fn orders(
         return Some(orders);
     }
     for (job, loan) in state.loans_to(&report.host) {
-        let request = state.job_files.get(&job.id).map(|files| files.snapshot_request);
-        if let Some(request) = request.filter(|request| *request != Revision(0)) {
-            orders.snapshots.push(SnapshotOrder { job: job.id, request });
-        }
+        orders.snapshots.extend(snapshot_order(state, job.id));
         orders.loans.push(LoanOrder {
             job: job.id,
             epoch: job.epoch,

@@ -17,7 +17,7 @@ use super::lab::{part, reading, refusal, repairing_site, site, trainer};
 use super::waits::{pending_for, report_from_node};
 use crate::common::Site;
 
-fn stop(site: &mut Site) {
+pub(super) fn stop(site: &mut Site) {
     site.end(1, Millis(1_000), &Outcome::of(Ending::Stopped, "").by(Cause::Evicted));
 }
 
@@ -42,7 +42,7 @@ fn kept_epochs(site: &Site) -> Vec<u8> {
     site.files_of(1).all_results().map(|part| part.folder.id.digest.0[0]).collect()
 }
 
-fn can_evict(site: &Site) -> bool {
+pub(super) fn can_evict(site: &Site) -> bool {
     let shortage = SpaceShortage {
         store: &"s1".parse().unwrap(),
         bytes: 1,
@@ -52,7 +52,7 @@ fn can_evict(site: &Site) -> bool {
     select_evictions(&site.state, shortage, site.wall()).is_ok()
 }
 
-fn start_files(site: &Site, job: u128) -> &StartFiles {
+pub(super) fn start_files(site: &Site, job: u128) -> &StartFiles {
     site.state.leases.values().find(|it| it.job == JobId(job)).unwrap().files.as_ref().unwrap()
 }
 

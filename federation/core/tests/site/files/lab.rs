@@ -139,6 +139,7 @@ pub(crate) fn trainer(nodes: u32) -> JobSpec {
         path: "ckpt".into(),
         keep: 1,
         is_sharded: nodes > 1,
+        omits_outputs: false,
         logs: Vec::new(),
         own_restore: None,
     };

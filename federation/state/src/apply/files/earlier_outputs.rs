@@ -41,7 +41,8 @@ pub(super) fn add(record: &mut JobFiles, files: &FileSpec, part: &Part) {
 
 /// Protects them like results, once the job needs no further space.
 pub(super) fn protect(state: &mut State, id: JobId, at: Timestamp) {
-    if state.job_files.get(&id).is_some_and(|record| record.earlier.is_some())
+    let record = state.job_files.get(&id);
+    if record.is_some_and(|it| it.earlier.is_some() || it.carried_parts().next().is_some())
         && state.jobs.get(&id).is_some_and(Job::has_ended)
         && !state.file_waits.contains(&id)
     {

@@ -18,7 +18,7 @@ use crate::rules::files::inputs::{Readiness, readiness};
 use crate::rules::files::notebooks;
 use crate::rules::files::parts::{folder_of, id_of};
 use crate::rules::files::recovered::{is_of_revoked_account, is_only_recovered};
-use crate::rules::files::space::{FoldersInUse, RESULT_KEPT};
+use crate::rules::files::space::{FoldersInUse, RESULT_KEPT, has_default_results};
 use crate::state::files::count_bytes;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, State, StoredFolder};
 
@@ -53,9 +53,11 @@ pub(super) fn insert(
 
 /// Protects the job's results as if they had arrived at that time.
 pub(super) fn protect_results(state: &mut State, job: JobId, at: Timestamp) {
-    let Some(record) = state.job_files.get(&job) else { return };
-    let parts = record.results.iter().chain(record.earlier_parts());
-    let folders = parts.filter_map(|part| folder_of(state, job, record, part));
+    let Some(record) = state.job_files.get(&job).filter(|_| !has_default_results(state, job))
+    else {
+        return;
+    };
+    let folders = record.result_parts().filter_map(|part| folder_of(state, job, record, part));
     for folder in folders.collect::<Vec<_>>() {
         if let Some(stored) = state.agreed.folders.get_mut(&folder.id) {
             stored.keep_until = Timestamp(at.0.saturating_add(RESULT_KEPT.0));

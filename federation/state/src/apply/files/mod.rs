@@ -1,5 +1,6 @@
 //! Stores, folders and the files of jobs in the log. See decision 0063.
 
+mod carried_outputs;
 pub(crate) mod copies;
 mod earlier_outputs;
 pub(crate) mod folders;

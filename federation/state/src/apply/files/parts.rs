@@ -9,9 +9,10 @@ use specs::version::ClusterVersion;
 use specs::wire::client::DiscardedCheckpoint;
 use specs::wire::parts::{Part, PartKind};
 
-use super::{copies, earlier_outputs, folders, logs, notebooks, waits};
+use super::{carried_outputs, copies, earlier_outputs, folders, logs, notebooks, waits};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
+use crate::rules::files::carried_outputs::is_carried;
 use crate::rules::files::copies::wanted_copies;
 use crate::rules::files::earlier_outputs::is_kept;
 use crate::rules::files::imports;
@@ -53,16 +54,15 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
         let kept = match &write.part {
             None if write.import.is_some() => Millis::ZERO,
             None => UPLOAD_KEPT,
-            Some(part) if is_final_result(state, part) => RESULT_KEPT,
+            Some(part) if is_protected_result(state, part) => RESULT_KEPT,
             Some(_) => Millis::ZERO,
         };
         folders::insert(state, store, folder, *at, kept);
         crate::apply::buckets::tries::handle_record(state, write);
     }
     if let Some(part) = &write.part {
-        let is_unchanged = part.is_unchanged && state.version >= ClusterVersion::REPAIRS;
         let parts_before = state.job_files.get(&part.job).map_or(0, JobFiles::needed_parts);
-        add_part(state, &Part { is_unchanged, ..part.clone() });
+        add_part(state, &storable(state.version, part));
         if may_have_garbage(state, part, parts_before) {
             folders::collect_garbage(state, part.job);
         }
@@ -75,16 +75,28 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
     Reply::Done
 }
 
+/// The part without the fields that a site of that version does not store.
+fn storable(version: ClusterVersion, part: &Part) -> Part {
+    let is_unchanged = part.is_unchanged && version >= ClusterVersion::REPAIRS;
+    let part = Part { is_unchanged, ..part.clone() };
+    if version >= ClusterVersion::V35 {
+        return part;
+    }
+    Part { has_restored: false, missing_outputs: None, loss: String::new(), ..part }
+}
+
 /// False if the part was added, and has displaced no other. A collection looks up every folder of
 /// the job, which a large gang cannot afford for each node.
 fn may_have_garbage(state: &State, part: &Part, parts_before: usize) -> bool {
-    let added = usize::from(!matches!(part.kind, PartKind::End | PartKind::Discarded));
+    let added =
+        usize::from(!matches!(part.kind, PartKind::End | PartKind::Discarded | PartKind::Outputs));
     state.version < ClusterVersion::COPIES
         || state.job_files.get(&part.job).is_none_or(|it| it.needed_parts() != parts_before + added)
 }
 
-fn is_final_result(state: &State, part: &Part) -> bool {
+fn is_protected_result(state: &State, part: &Part) -> bool {
     let record = state.job_files.get(&part.job);
+    let record = record.filter(|it| !it.output_rules().has_default_results);
     part.kind == PartKind::Result && record.is_some_and(|it| it.result_epoch == part.epoch)
 }
 
@@ -115,18 +127,25 @@ fn add_part(state: &mut State, part: &Part) {
     let Some(record) = state.job_files.get(&part.job) else { return };
     let files = job.spec.files().unwrap_or_default();
     let is_kept = is_kept(state, job, record, part);
+    let is_carried = is_carried(job, record, part);
     let may_become_final = may_become_final(state, job, record, part);
     let shards = shard_count(job, record, part);
     let version = state.version;
     let checkpoints = record.checkpoints.len();
     let Some(record) = state.agreed.job_files.get_mut(&part.job) else { return };
+    if is_carried || is_kept || (part.kind == PartKind::Result && part.epoch == record.result_epoch)
+    {
+        carried_outputs::note_losses(record, part);
+    }
     match part.kind {
         PartKind::Checkpoint => add_checkpoint(record, part, shards),
         PartKind::Discarded => add_discard(record, part, version),
         PartKind::End if record.ended_nodes.contains(&part.node) => {}
         PartKind::End => record.ended_nodes.push(part.node.clone()),
-        PartKind::Result if is_kept => {
-            earlier_outputs::add(record, &files, part);
+        PartKind::Result if is_kept || is_carried => {
+            if is_kept {
+                earlier_outputs::add(record, &files, part);
+            }
             if may_become_final {
                 add_provisional(record, part);
             }
@@ -137,11 +156,19 @@ fn add_part(state: &mut State, part: &Part) {
             record.snapshot.clear();
         }
         PartKind::Snapshot => put(&mut record.snapshot, part),
-        PartKind::Log => {}
+        PartKind::Log | PartKind::Outputs => {}
+    }
+    if version >= ClusterVersion::V35 {
+        record.fix_checkpoint_numbers();
     }
     // A part that is sent again adds a store to its folder, but its first store is down.
     if record.checkpoints.len() > checkpoints || wanted_copies(state) == 1 {
         copies::trim_checkpoints(state, part.job);
+    }
+    if is_carried {
+        carried_outputs::add(state, part);
+    } else if part.kind == PartKind::Result {
+        carried_outputs::handle_results(state, part.job);
     }
 }
 
@@ -175,7 +202,8 @@ fn add_checkpoint(record: &mut JobFiles, part: &Part, shards: u32) {
     let mut checkpoint = match known {
         Some(position) => record.partial.remove(position),
         None => {
-            StoredCheckpoint { epoch: part.epoch, label: part.label.clone(), parts: Vec::new() }
+            let label = part.label.clone();
+            StoredCheckpoint { epoch: part.epoch, label, parts: Vec::new(), number: 0 }
         }
     };
     put(&mut checkpoint.parts, part);
@@ -193,6 +221,7 @@ fn add_checkpoint(record: &mut JobFiles, part: &Part, shards: u32) {
         let is_newer = checkpoint.epoch > lost.checkpoint.epoch;
         !lost.is_final && (is_newer || checkpoint.saved_at() >= lost.checkpoint.saved_at)
     });
+    record.selected.take_if(|selected| checkpoint.epoch > selected.epoch);
     record.checkpoints.push(checkpoint);
     record.continues = None;
     record.discarded = String::new();

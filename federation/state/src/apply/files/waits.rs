@@ -19,22 +19,25 @@ use specs::wire::client::JobState;
 use specs::wire::parts::StartFiles;
 
 use super::folders::{await_inputs, block, collect_garbage, protect_results};
-use super::{earlier_outputs, notebooks};
+use super::{carried_outputs, earlier_outputs, notebooks};
 use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::job::end_job;
 use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
-use crate::rules::files::earlier_outputs::are_possible;
-use crate::rules::files::inputs::{Readiness, readiness, start_files};
+use crate::rules::files::carried_outputs::are_awaited;
+use crate::rules::files::earlier_outputs::{are_possible, has_results};
+use crate::rules::files::inputs::{Readiness, holder, readiness, start_files};
 use crate::rules::files::{imports, incomplete};
 use crate::rules::isolation::has_fixed_work_folder;
+use crate::state::files::SelectedCheckpoint;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, JobPhase, Node, State};
 
 /// Call this after the jobs were queued.
 pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &FileSpec) {
     let Some(first) = command.jobs.first().and_then(|id| state.jobs.get(id)) else { return };
     let is_ready = readiness(state, first) == Readiness::Ready;
-    let record = JobFiles::new(first.account(), first.spec().nodes);
+    let spec = first.spec();
+    let record = JobFiles::new(first.account(), spec.nodes);
     for folder in files.uploaded() {
         if let Some(stored) = state.agreed.folders.get_mut(&folder.id) {
             stored.used_at = command.at;
@@ -42,8 +45,14 @@ pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &F
         }
     }
     for (index, id) in command.jobs.iter().enumerate() {
-        let continues = files.continues.get(index).copied();
-        state.agreed.job_files.insert(*id, JobFiles { continues, ..record.clone() });
+        let continued = files.continues.get(index).copied();
+        let mut record =
+            JobFiles { continues: continued.map(|it| holder(state, it)), ..record.clone() };
+        if state.version >= ClusterVersion::V35 {
+            record.carried = carried_outputs::at_admission(&spec, continued);
+            record.selected = continued.and_then(|job| selected_for(state, job, files));
+        }
+        state.agreed.job_files.insert(*id, record);
         if !is_ready {
             block(state, *id, FileWait { kind: FileWaitKind::Inputs, epoch: Epoch(0) });
         }
@@ -51,9 +60,20 @@ pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &F
     }
 }
 
+/// The checkpoint from which a job that continues `source` starts, unless that is the last one.
+fn selected_for(state: &State, source: JobId, files: &FileSpec) -> Option<SelectedCheckpoint> {
+    let of_source = state.job_files.get(&source)?.selected.map(|selected| selected.number);
+    let number = Some(files.from_checkpoint).filter(|number| *number != 0).or(of_source)?;
+    Some(SelectedCheckpoint { number, epoch: Epoch(0) })
+}
+
 /// Returns the files that the new attempt starts with.
 pub(crate) fn handle_placement(state: &mut State, job: &Job) -> Option<Box<StartFiles>> {
+    let losses = carried_outputs::handle_placement(state, job);
     let mut files = start_files(state, job)?;
+    for loss in losses {
+        files.add_notice(&format!("warning: {loss}"));
+    }
     if state.version >= ClusterVersion::DATA {
         let of_results = incomplete::notice(state, &job.spec.files()?);
         for notice in of_results.into_iter().chain(imports::notice(state, job)) {
@@ -87,15 +107,21 @@ pub(crate) fn record_work_folder(state: &State, job: &mut Job) {
 /// Call this after the job was queued again. The leader ends a wait for nodes that are dead.
 pub(crate) fn handle_retry(state: &mut State, end: &AttemptEnd) {
     let Some(record) = state.job_files.get(&end.job) else { return };
-    let files = state.jobs.get(&end.job).and_then(|job| job.spec.files());
+    let Some(job) = state.jobs.get(&end.job) else { return };
     let is_lost = end.outcome.ending == Ending::Lost && end.outcome.cause() != Some(Cause::Evicted);
-    let may_have_saved = files.is_some_and(|files| files.checkpoint.is_some())
-        && end.started_at != Timestamp(0)
+    let may_have_saved = end.started_at != Timestamp(0)
         && (!is_lost || may_have_survivors(state, end) || may_be_at_engine(state, end));
-    if may_have_saved && !record.is_all_nodes(record.ended_nodes.len()) {
+    if may_have_saved && lacks_last_parts(job, record) {
         block(state, end.job, FileWait { kind: FileWaitKind::Checkpoint, epoch: end.epoch });
     }
     await_inputs(state, end.job);
+}
+
+/// True while a node of the latest attempt may send a checkpoint, or outputs for the next attempt.
+fn lacks_last_parts(job: &Job, record: &JobFiles) -> bool {
+    let may_save = !record.is_all_nodes(record.ended_nodes.len())
+        && job.spec.files().is_some_and(|files| files.checkpoint.is_some());
+    may_save || are_awaited(job, record)
 }
 
 /// Call this when a silent host reports again. A job that a budget has kept queued since its loan
@@ -107,8 +133,7 @@ pub(crate) fn handle_host_return(state: &mut State, host: &SiteId) {
         let attempt = job.attempts.last().filter(|it| it.is_over_budget && it.host == *host);
         let outcome = attempt.and_then(|attempt| attempt.outcome.as_ref());
         if outcome.is_some_and(|outcome| outcome.ending == Ending::Lost)
-            && job.spec.files().is_some_and(|files| files.checkpoint.is_some())
-            && !record.is_all_nodes(record.ended_nodes.len())
+            && lacks_last_parts(job, record)
         {
             waits.push((*id, FileWait { kind: FileWaitKind::Checkpoint, epoch: job.epoch }));
         }
@@ -145,9 +170,9 @@ pub(crate) fn choose_results(state: &mut State, end: &AttemptEnd, at: Timestamp)
         return;
     }
     let Some(job) = state.jobs.get(&end.job) else { return };
-    let files = job.spec.files();
+    let has_results = state.job_files.get(&end.job).is_some_and(|it| has_results(job, it));
     let nodes = job.spec.elastic().map(|size| job.attempt_size(end.epoch).unwrap_or(size.max));
-    if files.is_some_and(|files| !files.outputs.is_empty())
+    if has_results
         && let Some(record) = state.agreed.job_files.get_mut(&end.job)
         && record.result_epoch == Epoch(0)
     {
@@ -158,6 +183,7 @@ pub(crate) fn choose_results(state: &mut State, end: &AttemptEnd, at: Timestamp)
             collect_garbage(state, end.job);
         }
         settle_provisional(state, end.job, at);
+        carried_outputs::handle_results(state, end.job);
     }
 }
 
@@ -239,6 +265,10 @@ fn awaits_node(state: &State, job: JobId, wait: FileWait, node: &NodeId) -> bool
     let Some(record) = state.job_files.get(&job).filter(|_| has_run) else { return false };
     match wait.kind {
         FileWaitKind::Inputs => false,
+        FileWaitKind::Checkpoint if record.output_rules().restores_any() => {
+            let mut last = record.carried_parts().filter(|it| it.epoch == wait.epoch && it.is_last);
+            last.all(|it| it.part.node != *node)
+        }
         FileWaitKind::Checkpoint => !record.ended_nodes.contains(node),
         FileWaitKind::Results => record.results.iter().all(|part| part.node != *node),
     }
@@ -251,6 +281,9 @@ pub(super) fn handle_part(state: &mut State, fx: &mut Effects, id: JobId) {
     };
     let has_arrived = match wait.kind {
         FileWaitKind::Inputs => return,
+        FileWaitKind::Checkpoint if record.carried.is_some() => {
+            state.jobs.get(&id).is_none_or(|job| !lacks_last_parts(job, record))
+        }
         FileWaitKind::Checkpoint => record.is_all_nodes(record.ended_nodes.len()),
         // Only the leader knows whether outputs of earlier attempts are in transit.
         FileWaitKind::Results if are_possible(state, id, record) => return,

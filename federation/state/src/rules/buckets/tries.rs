@@ -13,6 +13,8 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::bucket::BucketTaskId;
 use specs::wire::client::{BucketTaskState, ResultState};
 
+use crate::rules::files::carried_outputs::lack_folders;
+use crate::rules::files::gaps::lost_files;
 use crate::rules::files::incomplete::lacks_earlier_outputs;
 use crate::rules::files::parts::result_state;
 use crate::state::buckets::export_ids;
@@ -109,11 +111,21 @@ fn result_problem(state: &State, job: JobId, task: &BucketTask) -> Option<&'stat
             Some("some of the results have not arrived")
         }
         ResultState::AtHome => {
-            let is_incomplete = lacks_earlier_outputs(state, job, state.job_files.get(&job)?);
+            let record = state.job_files.get(&job)?;
+            let is_incomplete =
+                lacks_earlier_outputs(state, job, record) || lack_folders(state, job, record);
             (is_incomplete && !task.is_forced)
                 .then_some("outputs of earlier attempts were evicted; `--force` exports the rest")
         }
     }
+}
+
+/// True for an export of a job that has lost files, unless a user has forced it.
+pub fn lacks_marker(state: &State, id: BucketTaskId, task: &BucketTask) -> bool {
+    let Some(job) = id.job.filter(|_| !task.is_forced) else { return false };
+    let record =
+        state.job_files.get(&job).filter(|_| result_state(state, job) == ResultState::AtHome);
+    record.is_some_and(|record| !lost_files(state, job, record).is_empty())
 }
 
 /// True if the two URLs can name a common object.

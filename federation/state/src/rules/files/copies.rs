@@ -47,12 +47,12 @@ pub fn all_folders(
 }
 
 /// The number of the job's oldest checkpoints that exceed its `keep`. Zero while a node may still
-/// be reading the checkpoint that the attempt starts from.
+/// be reading the checkpoint that the attempt starts from, or while an earlier one is selected.
 pub(crate) fn surplus_checkpoints(job: &Job, record: &JobFiles) -> usize {
     let is_starting = job.attempts.last().is_some_and(|attempt| {
         attempt.started_at == Timestamp(0) && attempt.outcome.is_none() && attempt.nodes.len() > 1
     });
-    if is_starting || record.checkpoints.len() <= 1 {
+    if is_starting || record.selected.is_some() || record.checkpoints.len() <= 1 {
         return 0;
     }
     let keep = job.spec.files().and_then(|files| files.checkpoint).map_or(0, |it| it.keep);
@@ -103,7 +103,10 @@ pub fn select_dropped_copies(
             *sum = sum.saturating_add(copy.bytes);
         }
     }
-    if matches!(kind, WriteKind::SecondCopy | WriteKind::UnverifiedResult) {
+    if matches!(
+        kind,
+        WriteKind::SecondCopy | WriteKind::UnverifiedResult | WriteKind::DefaultResult
+    ) {
         protected.clear();
     }
     let mut folders = Vec::new();

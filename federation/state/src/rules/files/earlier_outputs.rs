@@ -9,6 +9,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending};
 use specs::wire::parts::{EarlierOutputs, NodeFolder, Part};
 
+use super::carried_outputs;
 use super::inputs::node_folders;
 use crate::state::{Attempt, Job, JobFiles, State, StoredPart};
 
@@ -26,6 +27,7 @@ const INTERRUPTIONS: [Cause; 7] = [
 /// True if the result is kept although the end of its attempt does not count.
 pub(crate) fn is_kept(state: &State, job: &Job, record: &JobFiles, part: &Part) -> bool {
     state.version >= ClusterVersion::REPAIRS
+        && !carried_outputs::is_carried(job, record, part)
         && part.kept_names.is_some()
         && part.folder.is_some()
         && job.attempt(part.epoch).is_some_and(|attempt| was_interrupted(record, attempt))
@@ -35,11 +37,20 @@ pub(crate) fn is_kept(state: &State, job: &Job, record: &JobFiles, part: &Part) 
 pub(crate) fn are_possible(state: &State, id: JobId, record: &JobFiles) -> bool {
     let job = state.jobs.get(&id).filter(|_| state.version >= ClusterVersion::REPAIRS);
     let Some(job) = job else { return false };
-    job.attempts.iter().any(|attempt| was_interrupted(record, attempt))
-        && job.spec.files().is_some_and(|files| !files.outputs.is_empty())
+    let carried = record.carried.as_ref().filter(|it| it.rules.restores_outputs);
+    if carried.is_some_and(|it| it.losses.is_empty()) && record.result_epoch != Epoch(0) {
+        return false;
+    }
+    job.attempts.iter().any(|attempt| was_interrupted(record, attempt)) && has_results(job, record)
 }
 
-fn was_interrupted(record: &JobFiles, attempt: &Attempt) -> bool {
+/// True if the job names outputs, or has default results.
+pub fn has_results(job: &Job, record: &JobFiles) -> bool {
+    record.output_rules().has_default_results
+        || job.spec.files().is_some_and(|files| !files.outputs.is_empty())
+}
+
+pub(super) fn was_interrupted(record: &JobFiles, attempt: &Attempt) -> bool {
     let Some(outcome) = &attempt.outcome else { return false };
     if attempt.started_at == Timestamp(0) || !record.is_earlier(attempt.epoch) {
         return false;
@@ -52,13 +63,26 @@ fn was_interrupted(record: &JobFiles, attempt: &Attempt) -> bool {
     }
 }
 
-/// The stored ones; none if there are none.
+/// All that completes the job's results, including carried and inherited outputs; none if that is
+/// nothing.
 pub fn stored(state: &State, job: JobId, record: &JobFiles) -> Option<EarlierOutputs> {
-    let kept = record.earlier.as_ref()?;
-    let parts: Vec<StoredPart> = kept.parts.iter().map(|it| it.part.clone()).collect();
-    let parts = node_folders(state, job, record, &parts);
-    let checkpoint_path = kept.checkpoint_path.clone();
-    (!parts.is_empty()).then_some(EarlierOutputs { parts, checkpoint_path })
+    let mut outputs = carried_outputs::of_own_attempts(state, job, record);
+    let kept: Vec<StoredPart> = record.earlier_parts().cloned().collect();
+    let kept = node_folders(state, job, record, &kept);
+    if record.output_rules().restores_outputs {
+        carried_outputs::add_inherited(state, record, &mut outputs);
+        outputs.parts.extend(kept);
+    } else {
+        // No attempt has seen the inherited files, so they only fill paths.
+        let attempts = outputs.attempt_sizes.len();
+        outputs.parts.extend(kept);
+        carried_outputs::add_inherited(state, record, &mut outputs);
+        outputs.attempt_sizes.truncate(attempts);
+    }
+    if let Some(kept) = &record.earlier {
+        outputs.checkpoint_path.clone_from(&kept.checkpoint_path);
+    }
+    (!outputs.parts.is_empty()).then_some(outputs)
 }
 
 /// The results of the attempt whose end counts. If the job has ended between two attempts, its last
@@ -66,7 +90,8 @@ pub fn stored(state: &State, job: JobId, record: &JobFiles) -> Option<EarlierOut
 pub fn last_results(state: &State, job: JobId, record: &JobFiles) -> Vec<NodeFolder> {
     let stands_in = record.result_epoch == Epoch(0)
         && record.interrupted_path.is_some()
-        && record.earlier.as_ref().is_some_and(|kept| kept.contains_checkpoint);
+        && (record.earlier.as_ref().is_some_and(|kept| kept.contains_checkpoint)
+            || record.carried.as_ref().is_some_and(|it| it.contains_checkpoint));
     let checkpoint = record.checkpoints.last().filter(|_| stands_in);
     node_folders(state, job, record, checkpoint.map_or(&record.results, |it| &it.parts))
 }

@@ -9,6 +9,7 @@ use specs::id::JobId;
 use specs::job::files::FileSpec;
 use specs::wire::client::ResultState;
 
+use super::gaps::lost_files;
 use super::parts::{folder_of, result_state};
 use crate::state::{Job, JobFiles, State};
 
@@ -58,6 +59,12 @@ fn problem(state: &State, job: JobId) -> Option<&'static str> {
     }
     if lacks_earlier_outputs(state, job, record) {
         return Some("has lost outputs of earlier attempts");
+    }
+    if record.output_rules().has_default_results {
+        return None;
+    }
+    if record.carried.is_some() && !lost_files(state, job, record).is_empty() {
+        return Some("has lost files");
     }
     let has_notes =
         !record.results.is_empty() && record.results.iter().all(|part| !part.note.is_empty());

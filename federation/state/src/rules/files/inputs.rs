@@ -4,18 +4,20 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use specs::codec::OrDefault;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, JobId};
 use specs::job::data_sets::DataMount;
 use specs::job::files::{FileSpec, Folder, JobInput, is_within};
 use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, PlacementSpec, checkpoint_logs};
+use specs::version::ClusterVersion;
 use specs::wire::client::ResultState;
 use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
 
 use super::copies::loss_notice;
 use super::parts::{folder_of, result_state};
-use super::{earlier_outputs, imports, mounts, notebooks};
+use super::{carried_outputs, earlier_outputs, imports, mounts, notebooks};
 use crate::rules::residency;
 use crate::state::{Job, JobFiles, State, StoredPart};
 
@@ -114,13 +116,20 @@ pub(crate) fn check_admission(
     }
     mounts::check(state, files, account)?;
     if let Some(first) = files.continues.first()
-        && files.continues.iter().all(|job| last_checkpoint(state, *job).is_empty())
+        && files.continues.iter().all(|job| checkpoint_of(state, holder(state, *job), 0).is_empty())
     {
         return Err(Fault::new(FaultCode::NotFound, format!("{first} has no stored checkpoint"))
             .with_hint(
                 "it saved none, or its files were deleted or evicted; a \
                  plain rerun starts from the beginning",
             ));
+    }
+    if files.from_checkpoint != 0 {
+        let [job] = files.continues[..] else {
+            let message = "a checkpoint can be selected only for one job that is resumed";
+            return Err(Fault::new(FaultCode::InvalidArgument, message));
+        };
+        check_kept(state, holder(state, job), files.from_checkpoint)?;
     }
     match stored_readiness(state, files) {
         Readiness::Ready | Readiness::Importing | Readiness::Awaits(_) => Ok(()),
@@ -139,8 +148,9 @@ pub(crate) fn check_admission(
 /// # Errors
 /// `not-found` for results that will never be stored.
 pub fn check_source_jobs(state: &State, job: &Job) -> Result<(), Fault> {
-    let Some(FileSpec { job_inputs, continues, .. }) = job.spec.files() else { return Ok(()) };
-    let files = FileSpec { job_inputs, continues, ..FileSpec::default() };
+    let FileSpec { job_inputs, continues, from_checkpoint, .. } =
+        job.spec.files().unwrap_or_default();
+    let files = FileSpec { job_inputs, continues, from_checkpoint, ..FileSpec::default() };
     check_admission(state, &files, &job.account())
 }
 
@@ -164,9 +174,15 @@ pub fn start_files(state: &State, job: &Job) -> Option<StartFiles> {
         add_results(state, input, &mut inputs);
     }
     inputs.extend(files.data.into_iter().map(data_input));
-    let checkpoint = last_checkpoint(state, record.continues.unwrap_or(job.id));
-    let loss_notice = loss_notice(state, record.continues.unwrap_or(job.id));
-    Some(StartFiles { account: record.account.clone(), inputs, checkpoint, loss_notice })
+    let source = record.continues.unwrap_or(job.id);
+    Some(StartFiles {
+        account: record.account.clone(),
+        inputs,
+        checkpoint: checkpoint_of(state, source, record.selected.map_or(0, |it| it.number)),
+        loss_notice: loss_notice(state, source),
+        output_rules: OrDefault(record.output_rules()),
+        outputs: carried_outputs::for_next_attempt(state, job.id, record),
+    })
 }
 
 fn data_input(mount: DataMount) -> InputFiles {
@@ -175,9 +191,27 @@ fn data_input(mount: DataMount) -> InputFiles {
     InputFiles { parts, from: String::new(), to: mount.to, earlier: None, is_data_set: true }
 }
 
-fn last_checkpoint(state: &State, job: JobId) -> Vec<Folder> {
+/// The job that has the checkpoints of an ended one: itself, or else the one that it has continued.
+pub(crate) fn holder(state: &State, job: JobId) -> JobId {
+    let record = state.job_files.get(&job).filter(|_| state.version >= ClusterVersion::V35);
+    record.filter(|it| it.notebook.is_none()).and_then(|it| it.continues).unwrap_or(job)
+}
+
+/// Refuses a checkpoint that the job does not have.
+pub(crate) fn check_kept(state: &State, job: JobId, number: u64) -> Result<(), Fault> {
+    let mut kept = state.job_files.get(&job).into_iter().flat_map(JobFiles::numbered_checkpoints);
+    if kept.any(|(own, _)| own == number) {
+        return Ok(());
+    }
+    Err(Fault::new(FaultCode::NotFound, format!("checkpoint {number} of {job} is not kept"))
+        .with_hint(format!("`federation job show {job}` lists its checkpoints")))
+}
+
+/// The job's newest checkpoint up to that number. Zero selects the last one.
+fn checkpoint_of(state: &State, job: JobId, number: u64) -> Vec<Folder> {
     let Some(record) = state.job_files.get(&job) else { return Vec::new() };
-    let parts = record.checkpoints.last().into_iter().flat_map(|checkpoint| &checkpoint.parts);
+    let allowed = record.numbered_checkpoints().filter(|(own, _)| number == 0 || *own <= number);
+    let parts = allowed.last().into_iter().flat_map(|(_, checkpoint)| &checkpoint.parts);
     parts.filter_map(|part| folder_of(state, job, record, part)).collect()
 }
 

@@ -2,8 +2,10 @@
 
 pub mod access;
 pub mod cached_copies;
+pub mod carried_outputs;
 pub mod copies;
 pub mod earlier_outputs;
+pub mod gaps;
 pub mod imports;
 pub mod incomplete;
 pub mod inputs;

@@ -17,6 +17,7 @@ use specs::wire::agent::Ending;
 use specs::wire::client::ResultState;
 use specs::wire::parts::{Part, PartKind};
 
+use super::carried_outputs::is_carried;
 use super::{earlier_outputs, logs};
 use crate::state::{Attempt, Job, JobFiles, State, StoredPart};
 
@@ -47,6 +48,8 @@ pub(crate) fn check(state: &State, host: &SiteId, part: &Part) -> Result<(), Fau
         PartKind::Result => check_result(state, job, attempt, record, part),
         PartKind::Snapshot if part.request == record.snapshot_request && !job.has_ended() => Ok(()),
         PartKind::Snapshot => Err(unneeded("the snapshot is not requested any more")),
+        PartKind::Outputs if is_carried(job, record, part) => Ok(()),
+        PartKind::Outputs => Err(unneeded("no further attempt gets the outputs")),
     }
 }
 
@@ -63,6 +66,7 @@ pub(crate) fn check_restored(state: &State, part: &Part) -> Result<(), Fault> {
         | PartKind::Discarded
         | PartKind::End
         | PartKind::Snapshot
+        | PartKind::Outputs
         | PartKind::Log => Err(unneeded("the restored site does not know its attempt")),
     }
 }
@@ -138,7 +142,10 @@ fn check_result(
     record: &JobFiles,
     part: &Part,
 ) -> Result<(), Fault> {
-    if record.result_epoch == part.epoch || earlier_outputs::is_kept(state, job, record, part) {
+    if record.result_epoch == part.epoch
+        || is_carried(job, record, part)
+        || earlier_outputs::is_kept(state, job, record, part)
+    {
         return Ok(());
     }
     if !may_become_final(state, job, record, part) {

@@ -8,18 +8,20 @@ use core::cell::LazyCell;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, JobId, StoreId};
 use specs::job::data_sets::DataMount;
-use specs::job::files::{Folder, FolderId, size_text};
+use specs::job::files::{Digest, Folder, FolderId, size_text};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
+use specs::wire::parts::PartKind;
 use specs::wire::store::WriteRequest;
 
+use super::carried_outputs::ancestors;
 use super::copies::{is_kept_by, surplus_checkpoints};
 use super::imports::{imported_folders, is_probably_stored, pushed_folders};
-use super::parts::id_of;
+use super::parts::{folder_of, id_of};
 use super::recovered::{is_only_recovered, is_unverified};
 use super::{logs, notebooks};
 use crate::rules::data_sets::pushed_within;
-use crate::state::{Job, JobFiles, State, StoredFolder};
+use crate::state::{FileWaitKind, Job, JobFiles, State, StoredFolder};
 
 /// How long a result is protected after it has arrived.
 pub(crate) const RESULT_KEPT: Millis = Millis(30 * 86_400_000);
@@ -66,6 +68,15 @@ impl FoldersInUse {
         for job in jobs.filter(|job| !job.has_ended()) {
             in_use.jobs.insert(job.id);
             in_use.jobs.extend(state.job_files.get(&job.id).and_then(|it| it.continues));
+            let inherited =
+                state.job_files.get(&job.id).into_iter().flat_map(|it| ancestors(state, it));
+            for (source, record) in inherited {
+                in_use.jobs.insert(source);
+                let results =
+                    record.result_parts().filter_map(|it| folder_of(state, source, record, it));
+                let is_default = record.output_rules().has_default_results;
+                in_use.provisional.extend(results.filter(|_| is_default).map(|folder| folder.id));
+            }
             in_use.provisional.extend(provisional_folders(state, job));
             // The elements of an array share their spec.
             if admissions.insert(job.order)
@@ -133,7 +144,30 @@ fn provisional_folders(state: &State, job: &Job) -> Vec<FolderId> {
     for needed in record.needed_digests().skip(of_surplus.count()) {
         digests.remove(&needed);
     }
+    digests.extend(copies_of_outputs(state, job, record));
     digests.into_iter().filter_map(|digest| id_of(state, job.id, record, digest)).collect()
+}
+
+/// Copies of outputs give way to a checkpoint: all while the nodes have the files, and those from
+/// before the attempt's end until its last checkpoint has arrived.
+fn copies_of_outputs(state: &State, job: &Job, record: &JobFiles) -> BTreeSet<Digest> {
+    if record.carried.is_none() {
+        return BTreeSet::new();
+    }
+    let attempt = job.attempts.last();
+    let is_running =
+        attempt.is_some_and(|it| it.started_at != Timestamp::ZERO && it.outcome.is_none());
+    let is_saving =
+        state.file_waits.get(&job.id).is_some_and(|it| it.kind == FileWaitKind::Checkpoint);
+    let carried = record
+        .carried_parts()
+        .filter(|it| is_running || (is_saving && !(it.is_last && it.epoch == job.epoch)));
+    let parts = carried.map(|it| &it.part).chain(&record.snapshot);
+    let mut digests = BTreeSet::from_iter(parts.filter_map(|part| part.digest));
+    for shard in record.checkpoints.iter().chain(&record.partial).flat_map(|it| &it.parts) {
+        digests.remove(&shard.digest.unwrap_or_default());
+    }
+    digests
 }
 
 /// What a write is, which decides what it may evict.
@@ -146,6 +180,8 @@ pub enum WriteKind {
     SecondCopy,
     /// It replaces only expired folders, and no second copy of a protected one.
     UnverifiedResult,
+    /// The same applies to the results of a job that names no outputs.
+    DefaultResult,
 }
 
 impl WriteKind {
@@ -158,6 +194,12 @@ impl WriteKind {
             None if write.log_part().is_some() => Self::Log,
             None if write.part.as_ref().is_some_and(|it| is_unverified(state, it)) => {
                 Self::UnverifiedResult
+            }
+            None if write.part.as_ref().is_some_and(|it| {
+                it.is_default || (it.kind == PartKind::Result && has_default_results(state, it.job))
+            }) =>
+            {
+                Self::DefaultResult
             }
             Some(_) | None => Self::File,
         }
@@ -173,7 +215,9 @@ impl WriteKind {
     ) -> bool {
         match self {
             Self::File => true,
-            Self::Log | Self::UnverifiedResult => is_expired(state, id, folder, at),
+            Self::Log | Self::UnverifiedResult | Self::DefaultResult => {
+                is_expired(state, id, folder, at)
+            }
             Self::SecondCopy => {
                 id.job.and_then(|job| state.jobs.get(&job)).is_none_or(Job::has_ended)
                     && !logs::is_recent_log(state, folder, at)
@@ -182,6 +226,11 @@ impl WriteKind {
             }
         }
     }
+}
+
+/// Such results are never protected.
+pub(crate) fn has_default_results(state: &State, job: JobId) -> bool {
+    state.job_files.get(&job).is_some_and(|record| record.output_rules().has_default_results)
 }
 
 /// The folders to evict for a write, the least recently used first. Empty if nothing is lacking.
@@ -275,7 +324,9 @@ fn oldest(
 /// evicted last.
 fn is_awaited_output(state: &State, id: &FolderId) -> bool {
     let Some(job) = id.job.and_then(|job| state.jobs.get(&job)) else { return false };
-    let mut parts = state.job_files.get(&job.id).into_iter().flat_map(JobFiles::earlier_parts);
+    let record = state.job_files.get(&job.id).filter(|_| !has_default_results(state, job.id));
+    let carried = record.into_iter().flat_map(JobFiles::carried_parts).map(|it| &it.part);
+    let mut parts = record.into_iter().flat_map(JobFiles::earlier_parts).chain(carried);
     (!job.has_ended() || state.file_waits.contains(&job.id))
         && parts.any(|part| part.digest == Some(id.digest))
 }
@@ -296,8 +347,20 @@ pub(crate) fn excess(state: &State, folder: &Folder) -> Option<LimitExcess> {
             return None;
         }
         let bytes = bytes.saturating_sub(exempt_bytes(state, &account, folder));
+        let bytes = bytes.saturating_sub(carried_bytes(state, folder).min(max_bytes));
         (bytes > 0).then_some(LimitExcess { account, max_bytes, bytes })
     })
+}
+
+/// The outputs that a job carries do not count against its own writes. Otherwise they would take the
+/// space of its checkpoint, and outputs above half of a limit could never change.
+fn carried_bytes(state: &State, new: &Folder) -> u64 {
+    let Some((job, record)) = new.id.job.and_then(|job| Some((job, state.job_files.get(&job)?)))
+    else {
+        return 0;
+    };
+    let folders = record.carried_parts().filter_map(|it| folder_of(state, job, record, &it.part));
+    folders.map(|folder| folder.bytes).fold(0, u64::saturating_add)
 }
 
 /// The incoming and the mounted versions of a data set usually share their blocks with the current

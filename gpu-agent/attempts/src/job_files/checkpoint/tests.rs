@@ -36,6 +36,7 @@ impl Job {
             path: "ckpt".into(),
             keep: 1,
             is_sharded: false,
+            omits_outputs: false,
             logs,
             own_restore: None,
         };

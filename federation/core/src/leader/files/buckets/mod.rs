@@ -10,7 +10,7 @@ use core::ops::Bound;
 
 use federation_state::command::{Command, UpdateBucketTasks};
 use federation_state::rules::buckets::endpoints::resolve_task;
-use federation_state::rules::buckets::tries::{is_orphaned, source_problem};
+use federation_state::rules::buckets::tries::{is_orphaned, lacks_marker, source_problem};
 use federation_state::rules::files::inputs::results_at;
 use federation_state::rules::files::space::UPLOAD_KEPT;
 use federation_state::state::{BucketTask, State};
@@ -108,6 +108,7 @@ pub(super) fn orders(state: &State, name: &StoreId) -> Vec<BucketOrder> {
             bucket: task.url.bucket.clone(),
             key: task.url.key.clone(),
             export: id.job.map(|job| results_at(state, job, &task.path)),
+            is_incomplete: lacks_marker(state, *id, task),
         })
     });
     orders.collect()

@@ -2,9 +2,12 @@
 
 use federation_core::{ArchiveJobs, DeleteJobFiles, LoseFolders};
 use specs::fault::FaultCode;
+use specs::id::Epoch;
 use specs::wire::agent::{Ending, Outcome};
-use specs::wire::client::BucketTaskState;
+use specs::wire::client::{BucketTaskState, GapKind};
+use specs::wire::parts::Part;
 
+use super::super::dead_nodes::waits_after;
 use super::super::lab::refusal;
 use super::*;
 
@@ -38,6 +41,32 @@ fn a_failed_job_is_exported_only_by_force() {
     assert_eq!(orders(&mut site), []);
     site.apply(Command::ChangeExports(ChangeExports { force: true, ..repetition(&site, 1) }));
     assert_eq!(only_order(&mut site).export.unwrap().from, "results");
+}
+
+#[test]
+fn an_export_with_lost_files_gets_its_marker_only_by_force() {
+    let mut site = site_at(ClusterVersion::V35);
+    site.run(1, exporting(1));
+    site.end(1, Millis(1_000), &Outcome::of(Ending::Lost, ""));
+    waits_after(&mut site, 20);
+    site.start(1);
+    site.finish(1);
+    site.send(&Part { epoch: Epoch(2), has_restored: true, ..part(PartKind::Result, 1, 0, 1) });
+    waits_after(&mut site, 5);
+    assert!(site.files_of(1).gaps[0].is(GapKind::LostFiles));
+    assert!(only_order(&mut site).is_incomplete);
+    complete(&mut site, &[]);
+    site.apply(Command::ChangeExports(ChangeExports { force: true, ..repetition(&site, 1) }));
+    assert!(!only_order(&mut site).is_incomplete);
+}
+
+#[test]
+fn a_failed_export_is_a_gap() {
+    let mut site = site_at(ClusterVersion::V35);
+    produce(&mut site, 1, exporting(1));
+    assert_eq!(site.files_of(1).gaps, []);
+    fail(&mut site, true);
+    assert!(site.files_of(1).gaps[0].is(GapKind::FailedExport));
 }
 
 #[test]

@@ -28,7 +28,11 @@ use crate::common::Site;
 
 /// A site with the store `s1`, an endpoint in Germany for all buckets, and the keys of `ada`.
 fn site() -> Site {
-    let mut site = site_of_version("berlin", ClusterVersion::DATA);
+    site_at(ClusterVersion::DATA)
+}
+
+fn site_at(version: ClusterVersion) -> Site {
+    let mut site = site_of_version("berlin", version);
     site.start_store("s1", 1);
     set_endpoint(&mut site, endpoint("lake", "DE", "*"));
     set_secret(&mut site, "ada", "ID");
