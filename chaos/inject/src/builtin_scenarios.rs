@@ -58,6 +58,7 @@ const BUILTIN: &[(&str, &str)] = builtin! {
     "node-reinstalled"
     "node-twins"
     "one-way-cut"
+    "outputs-follow"
     "power-lost"
     "quota-at-two-sites"
     "rack-power"

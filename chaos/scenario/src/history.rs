@@ -142,6 +142,9 @@ pub struct JobFiles {
     pub job: String,
     pub upload_error: Option<String>,
     pub result_error: Option<String>,
+    /// Its home says that it has lost files.
+    #[serde(default)]
+    pub has_gap: bool,
     /// By epoch.
     pub attempts: BTreeMap<u64, AttemptFiles>,
 }
@@ -156,6 +159,9 @@ pub struct AttemptFiles {
     pub printed: Vec<RunTime>,
     /// How many lines the log has before the first missing or wrong one.
     pub logged: usize,
+    /// How many of the lines that it appended to an output are not in the results.
+    #[serde(default)]
+    pub missing_rows: usize,
 }
 
 /// A machine that was lost with its disk.

@@ -4,6 +4,7 @@ use chaos_scenario::fault::Fault;
 use chaos_scenario::history::History;
 use chaos_scenario::scenario::Scenario;
 use specs::unit::Millis;
+use specs::version::ClusterVersion;
 
 use crate::access::{run_restored_closes, run_restored_usage, run_rotations, run_users};
 use crate::invariant::data::buckets;
@@ -91,6 +92,9 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     }
     if run.violation.is_none() && seed % (2 * VARIANT_EVERY) == 2 {
         run.append(run_billing(seed, with_trace));
+    }
+    if run.violation.is_none() && seed % (2 * VARIANT_EVERY) == 3 {
+        run.append(run_outputs(seed, with_trace));
     }
     run
 }
@@ -184,6 +188,27 @@ pub fn run_copies(seed: u64, with_trace: bool) -> Run {
     setup::populate(&mut world);
     world.enable_repairs(seed);
     world.enable_copies();
+    let events = run_events(&mut world);
+    finish(seed, world, events)
+}
+
+/// Runs the main world with outputs that follow elastic jobs and repaired gangs. Some peers keep an
+/// earlier version, and in half of the runs stores lose their disks.
+#[must_use]
+pub fn run_outputs(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    world.knobs = Knobs::for_outputs(seed);
+    setup::populate(&mut world);
+    world.enable_repairs(seed);
+    world.enable_elastic_jobs(seed);
+    if (seed / 2).is_multiple_of(2) {
+        world.enable_copies();
+    }
+    for site in 0..world.sites.len() {
+        if world.sites[site].log.latest().version >= ClusterVersion::ELASTIC {
+            setup::raise_to(&mut world, site, ClusterVersion::V35);
+        }
+    }
     let events = run_events(&mut world);
     finish(seed, world, events)
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::local::sites::ACCOUNT;
 use crate::workload::client::RunClient;
-use crate::workload::task_files::{CHECKPOINT, RESULT, UPLOAD, content};
+use crate::workload::task_files::{CHECKPOINT, RESULT, ROWS, UPLOAD, content};
 
 /// The label of a run's jobs. Its value is the run's name.
 pub(crate) const LABEL: &str = "chaos";
@@ -38,7 +38,7 @@ impl RunClient<'_> {
         if load.files {
             let upload = self.write(&format!("{name}.upload"), &content(name))?;
             spec["inputs"] = json!([{"from": upload, "to": UPLOAD}]);
-            spec["outputs"] = json!([RESULT]);
+            spec["outputs"] = json!([RESULT, ROWS]);
             if load.checkpoints.is_some() {
                 spec["checkpoint"] = json!({"path": CHECKPOINT});
             }

@@ -1,5 +1,6 @@
 //! Reads the uploads, results and logs of a run's jobs back from their homes, as a tenant would.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::thread;
 use std::time::Duration;
@@ -8,12 +9,14 @@ use chaos_scenario::history::{JobFiles, Submission};
 
 use crate::workload::client::RunClient;
 use crate::workload::task_files::{
-    JournalAttempt, RESULT, VERIFY_ONLY, journal_name, parse_journal, verify,
+    JournalAttempt, RESULT, ROWS, VERIFY_ONLY, journal_name, parse_journal, verify,
 };
 
 /// A command may time out while results are in transit, or on a busy machine.
 const RETRIES: u32 = 3;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// The kind of a gap, as a job's document has it.
+const LOST_FILES: &str = "\"lost-files\"";
 
 impl RunClient<'_> {
     /// Records the files of all jobs that have some. Call it after the jobs have ended.
@@ -36,9 +39,13 @@ impl RunClient<'_> {
         };
         // A job that never started has no journal.
         let journal = fs::read_to_string(self.dir.join(journal_name(job))).unwrap_or_default();
+        let rows = self.read_rows(site, job).unwrap_or_default();
+        let rows = BTreeSet::from_iter(rows.lines());
+        read.has_gap = self.retry(site, &["job", "show", job, "-o", "json"])?.contains(LOST_FILES);
         for (epoch, JournalAttempt { mut files, lines }) in parse_journal(&journal, self.start)? {
             let args = ["job", "logs", job, "--epoch", &epoch.to_string()];
             let log = self.retry(site, &args).unwrap_or_default();
+            files.missing_rows = lines.iter().filter(|line| !rows.contains(**line)).count();
             files.logged =
                 log.lines().zip(lines).take_while(|(logged, printed)| logged == printed).count();
             read.attempts.insert(epoch, files);
@@ -64,6 +71,12 @@ impl RunClient<'_> {
         let copy = self.dir.join(format!("{RESULT}-{job}"));
         self.retry(site, &["job", "cp", &format!("{job}:{RESULT}"), &copy.to_string_lossy()])?;
         verify(&copy, job)
+    }
+
+    fn read_rows(&self, site: &str, job: &str) -> anyhow::Result<String> {
+        let copy = self.dir.join(format!("{ROWS}-{job}"));
+        self.retry(site, &["job", "cp", &format!("{job}:{ROWS}"), &copy.to_string_lossy()])?;
+        Ok(fs::read_to_string(copy)?)
     }
 
     fn retry(&self, site: &str, args: &[&str]) -> anyhow::Result<String> {

@@ -15,6 +15,8 @@ use crate::workload::heartbeat_job::now;
 pub(super) const UPLOAD: &str = "upload";
 pub(super) const CHECKPOINT: &str = "checkpoint";
 pub(super) const RESULT: &str = "result";
+/// An output to which each attempt appends the lines of its log.
+pub(super) const ROWS: &str = "rows";
 /// With this variable, a task verifies its upload and exits.
 pub(super) const VERIFY_ONLY: &str = "CHAOS_VERIFY_ONLY";
 
@@ -69,6 +71,7 @@ impl<'a> TaskFiles<'a> {
 
     pub(super) fn print(&mut self, event: &str, done: u64) -> io::Result<()> {
         let line = format!("{} {} {event} {done}\n", self.epoch, now());
+        File::options().create(true).append(true).open(ROWS)?.write_all(line.as_bytes())?;
         io::stdout().write_all(line.as_bytes())?;
         self.journal.write_all(line.as_bytes())
     }
@@ -119,8 +122,12 @@ mod tests {
     fn a_journal_has_the_checkpoints_and_lines_of_each_attempt() {
         let text = "1 110 restored 0\n1 115 saved 5\n1 117 running 7\n3 150 restored 5\n";
         let attempts = parse_journal(text, 100).unwrap();
-        let first =
-            AttemptFiles { restored: 0, saved: vec![5], printed: vec![10, 15, 17], logged: 0 };
+        let first = AttemptFiles {
+            restored: 0,
+            saved: vec![5],
+            printed: vec![10, 15, 17],
+            ..AttemptFiles::default()
+        };
         assert_eq!(attempts[&1].files, first);
         assert_eq!(attempts[&3].files.restored, 5);
         assert_eq!(attempts[&3].lines, ["3 150 restored 5"]);

@@ -9,6 +9,7 @@ use crate::history::{AttemptTrace, History, JobFiles, RunTime};
 const UPLOADS: &str = "no upload is lost";
 const RESULTS: &str = "no result file is lost";
 const LOGS: &str = "a log lacks at most the last 10 s of a lost node";
+const OUTPUTS: &str = "a job that resumes keeps its outputs, or has a gap";
 const CHECKPOINTS: &str = "a restart uses one of the last two checkpoints";
 
 /// For this long, a node may have the only copy of what a job has written.
@@ -19,7 +20,13 @@ pub(super) fn all(history: &History) -> Vec<Checked> {
     if history.files.is_empty() {
         return Vec::new();
     }
-    Vec::from([uploads(history), results(history), logs(history), checkpoints(history)])
+    Vec::from([
+        uploads(history),
+        results(history),
+        logs(history),
+        checkpoints(history),
+        outputs(history),
+    ])
 }
 
 fn uploads(history: &History) -> Checked {
@@ -93,6 +100,30 @@ fn checkpoints(history: &History) -> Checked {
     check("files", CHECKPOINTS, format!("{seen} restarts after a checkpoint"), broken)
 }
 
+/// A job without a checkpoint starts from the beginning, and writes its outputs again.
+fn outputs(history: &History) -> Checked {
+    let mut resumed = 0;
+    let mut gaps = 0;
+    let mut broken = Vec::new();
+    for JobFiles { job, attempts, has_gap, .. } in &history.files {
+        let has_succeeded = history.ends.iter().any(|it| it.job == *job && it.exit_code == Some(0));
+        if !has_succeeded || attempts.values().all(|attempt| attempt.restored == 0) {
+            continue;
+        }
+        resumed += 1;
+        gaps += usize::from(*has_gap);
+        let incomplete =
+            attempts.iter().filter(|(_, it)| it.missing_rows > 0 && !it.saved.is_empty());
+        for (epoch, attempt) in incomplete.filter(|_| !has_gap) {
+            let at = attempt.printed.last().copied().unwrap_or_default();
+            let what =
+                format!("the results of {job} lack {} rows of epoch {epoch}", attempt.missing_rows);
+            broken.push(breach(job, at, what));
+        }
+    }
+    check("S10", OUTPUTS, format!("{resumed} jobs that resumed, {gaps} with a gap"), broken)
+}
+
 fn trace<'a>(history: &'a History, job: &str, epoch: u64) -> Option<&'a AttemptTrace> {
     history.attempts.iter().find(|it| it.job == job && it.epoch == epoch)
 }
@@ -129,7 +160,10 @@ mod tests {
             });
             let saved = vec![restored + 10, restored + 20, restored + 30];
             let printed = vec![from, from + 19_999, from + 20_000, from + 30_000];
-            files.attempts.insert(epoch, AttemptFiles { restored, saved, printed, logged: 4 });
+            files.attempts.insert(
+                epoch,
+                AttemptFiles { restored, saved, printed, logged: 4, missing_rows: 0 },
+            );
         }
         history.files.push(files);
         let state = "finished".into();
@@ -155,6 +189,15 @@ mod tests {
         assert_eq!(broken(&history), [UPLOADS, RESULTS]);
         history.ends[0].exit_code = None;
         assert_eq!(broken(&history), [UPLOADS]);
+    }
+
+    #[test]
+    fn rows_of_an_earlier_attempt_may_be_missing_only_with_a_gap() {
+        let mut history = restarted();
+        attempt(&mut history, 1).missing_rows = 1;
+        assert_eq!(broken(&history), [OUTPUTS]);
+        history.files[0].has_gap = true;
+        assert!(broken(&history).is_empty());
     }
 
     #[test]

@@ -77,8 +77,10 @@ pub(super) fn on_growth(
     job: &Job,
     at: Timestamp,
 ) -> Option<(&'static str, String)> {
-    let is_quiet =
-        world.oracle.open.len() == 1 && world.now.since(world.knobs.heal_at) > QUIET_AFTER;
+    // A queued reboot may take one of the nodes.
+    let is_quiet = world.oracle.open.len() == 1
+        && world.now.since(world.knobs.heal_at) > QUIET_AFTER
+        && world.sites.iter().all(|site| site.log.latest().reboots.is_empty());
     world.oracle.sizes.attempts.get_mut(&(job.id, job.epoch))?.grows_undisturbed = is_quiet;
     let in_a_row = job.attempts.iter().rev().skip(1).take_while(|it| it.grows_to > 0).count();
     let ran = at.since(job.service.as_ref()?.placed_at);

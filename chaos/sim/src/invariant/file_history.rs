@@ -16,6 +16,8 @@ pub(crate) struct FileOracle {
     /// The attempt that wrote each other folder.
     pub(crate) origins: BTreeMap<Digest, FolderOrigin>,
     pub(crate) attempts: BTreeMap<(JobId, Epoch), AttemptTruth>,
+    /// What each folder with outputs has.
+    pub(super) writes: BTreeMap<Digest, BTreeSet<OutputWrite>>,
     /// The shards that a home has recorded, by checkpoint and rank.
     pub(super) recorded: BTreeMap<JobId, BTreeMap<FolderOrigin, BTreeMap<u32, Digest>>>,
     /// The jobs of each site's notebook, in the order of their admission.
@@ -39,8 +41,19 @@ pub(crate) struct FolderOrigin {
     pub(crate) step: u64,
 }
 
+/// What one node has added to the outputs in one step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct OutputWrite {
+    pub(super) epoch: Epoch,
+    pub(super) rank: u32,
+    pub(super) step: u64,
+}
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AttemptTruth {
+    pub(super) writes: BTreeSet<OutputWrite>,
+    /// The number of nodes that have packed their results.
+    pub(crate) closed_nodes: u32,
     pub(crate) began_at: Option<Time>,
     /// The parts of the checkpoint that it saved on SIGTERM.
     pub(crate) final_parts: BTreeSet<Digest>,

@@ -4,6 +4,7 @@ pub(crate) mod checkpoints;
 pub(crate) mod copies;
 pub(crate) mod locations;
 mod notebooks;
+pub(crate) mod outputs;
 pub(crate) mod results;
 
 use federation_core::{Attempt, Command, Job, JobPhase, Reply, State};
@@ -45,11 +46,14 @@ pub(crate) fn on_commit(
         let Some((old, job)) = before.jobs.get(id).zip(after.jobs.get(id)) else { continue };
         if job.epoch > old.epoch {
             found.extend(checkpoints::on_placement(world, &after, job));
+            found.extend(outputs::on_placement(world, &after, job));
             if let JobPhase::Loaned(loan) = &job.phase {
                 found.extend(locations::on_loan(world, job, loan));
             }
         } else if job.is_queued() && !old.is_queued() {
             checkpoints::on_requeue(world, job);
+        } else if job.has_ended() {
+            found.extend(outputs::check_results(world, &after, job));
         }
         found.extend(results::check_stored(world, job, record));
     }

@@ -4,6 +4,7 @@
 use gpu_agent_core::KnownAttempt;
 use specs::id::LeaseId;
 use specs::job::files::{CheckpointSpec, FolderId};
+use specs::job::output_rules::OutputRules;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, Launch, NodeOrders, Outcome};
 use specs::wire::method::Method;
@@ -12,7 +13,7 @@ use specs::wire::store::WriteRequest;
 
 use crate::invariant::data::fixed_inputs;
 use crate::invariant::file_history::FolderOrigin;
-use crate::invariant::files::{checkpoints, locations};
+use crate::invariant::files::{checkpoints, locations, outputs};
 use crate::world::coverage::Mark;
 use crate::world::files::{AttemptFiles, Backlog, Call, Purpose};
 use crate::world::process::{Next, Process};
@@ -60,6 +61,7 @@ impl World {
             resends: 0,
             step: 0,
             saved_at: Timestamp(0),
+            is_without_checkpoint: false,
         }
     }
 
@@ -149,13 +151,23 @@ impl World {
         let Some(process) = self.node(at).processes.get(&lease) else { return };
         let Some(is_sharded) = checkpoint_of(process).map(|spec| spec.is_sharded) else { return };
         let writer = process.known.job.0 % u128::from(process.spec.nodes);
-        if !is_sharded && writer != u128::from(process.node_rank) {
-            return;
-        }
+        let is_writer = is_sharded || writer == u128::from(process.node_rank);
         let wall = self.wall(self.node(at).machine);
         let Some(attempt) = self.files_of_mut(at, lease) else { return };
+        let restores_outputs = rules_of(attempt).restores_outputs;
+        if !is_writer && !restores_outputs {
+            return;
+        }
         attempt.step = step;
         attempt.saved_at = wall.max(Timestamp(attempt.saved_at.0 + 1));
+        if restores_outputs && step != FINAL_STEP {
+            self.append_part(at, lease, PartKind::Outputs, |_| {});
+        }
+        if !is_writer {
+            // Its end names no checkpoint.
+            self.files_of_mut(at, lease).into_iter().for_each(|it| it.is_without_checkpoint = true);
+            return;
+        }
         self.mark(Mark::CheckpointsSaved);
         self.append_part(at, lease, PartKind::Checkpoint, |part| {
             part.label = if is_sharded { step.to_string() } else { String::new() };
@@ -167,8 +179,10 @@ impl World {
         let Some(process) = self.node(at).processes.get(&lease) else { return };
         let Some(files) = &process.spec.files else { return };
         let sends_files = files.sends_files();
-        let has_result = !files.outputs.is_empty() && process.started_at != Timestamp(0);
+        let has_outputs = !files.outputs.is_empty();
+        let has_started = process.started_at != Timestamp(0);
         let Some(attempt) = self.files_of_mut(at, lease) else { return };
+        let has_result = (has_outputs || rules_of(attempt).has_default_results) && has_started;
         attempt.missing.clear();
         let is_moving = !attempt.outbox.parts.is_empty();
         let is_stopped = outcome.ending == Ending::Stopped;
@@ -199,8 +213,15 @@ impl World {
         let mut part = Part::empty(kind, home.clone(), job, epoch, self.node(at).id.clone());
         part.rank = attempt.launch.as_ref().map_or(0, |launch| launch.node_rank);
         part.nodes = attempt.launch.as_ref().map_or(0, |launch| launch.spec.elastic_nodes());
-        part.saved_at = attempt.saved_at;
+        if kind != PartKind::End || !attempt.is_without_checkpoint {
+            part.saved_at = attempt.saved_at;
+        }
         let step = attempt.step;
+        let rules = rules_of(attempt);
+        let has_outputs = matches!(kind, PartKind::Outputs | PartKind::Result);
+        let launch = attempt.launch.clone().filter(|_| has_outputs);
+        part.has_restored = has_outputs && rules.restores_outputs;
+        part.is_default = has_outputs && rules.has_default_results;
         let files = attempt.launch.as_ref().and_then(|launch| launch.files.as_ref());
         if let Some(account) = files.map(|it| it.account.clone()).filter(|_| kind != PartKind::End)
         {
@@ -209,6 +230,12 @@ impl World {
             part.folder = Some(folder);
         }
         complete(&mut part);
+        if let Some(launch) = launch {
+            let is_result = kind == PartKind::Result;
+            let oracle = &mut self.files.oracle;
+            outputs::on_part(oracle, &launch, &part, if is_result { u64::MAX } else { step });
+            oracle.attempts.entry((job, epoch)).or_default().closed_nodes += u32::from(is_result);
+        }
         if kind == PartKind::Checkpoint && step == FINAL_STEP {
             let truth = self.files.oracle.attempts.entry((job, epoch)).or_default();
             truth.final_parts.extend(part.folder.as_ref().map(|folder| folder.id.digest));
@@ -276,6 +303,11 @@ impl World {
             files.stores.clear();
         }
     }
+}
+
+fn rules_of(attempt: &AttemptFiles) -> OutputRules {
+    let files = attempt.launch.as_ref().and_then(|launch| launch.files.as_ref());
+    files.map(|files| files.output_rules.0).unwrap_or_default()
 }
 
 fn checkpoint_of(process: &Process) -> Option<&CheckpointSpec> {

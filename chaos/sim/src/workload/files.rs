@@ -169,6 +169,7 @@ impl World {
             path: "checkpoint".into(),
             logs: Vec::new(),
             own_restore: None,
+            omits_outputs: false,
             keep: rng.small(1, 2),
             is_sharded: rng.chance(if spec.nodes > 1 { 600 } else { 100 }),
         });

@@ -37,6 +37,7 @@ fn notebook() -> JobSpec {
         path: NOTEBOOK_FOLDER.into(),
         logs: Vec::new(),
         own_restore: None,
+        omits_outputs: false,
         keep: 1,
         is_sharded: false,
     };

@@ -29,6 +29,9 @@ impl World {
     }
 
     pub(crate) fn restart_attempt(&mut self, site: usize, job: JobId, epoch: Epoch) {
-        self.propose_at_leader(site, Command::RestartJob(RestartJob { job, epoch }));
+        self.propose_at_leader(
+            site,
+            Command::RestartJob(RestartJob { job, epoch, from_checkpoint: 0 }),
+        );
     }
 }

@@ -209,6 +209,8 @@ marks! {
     CheckpointsRestored = "parts_launched_with_a_checkpoint",
     ResumedFromStop = "resumed_from_the_checkpoint_of_a_stop",
     ResumedFromShards = "resumed_from_the_shards_of_a_stop",
+    OutputsRestored = "attempts_placed_with_earlier_outputs",
+    OutputsLost = "attempts_placed_without_some_outputs",
     NotebooksContinued = "notebooks_started_with_an_earlier_save",
     ResultsRecorded = "result_parts_recorded",
     LoansWithFiles = "loans_drawn_after_a_copy_of_files",

@@ -118,6 +118,8 @@ pub(crate) struct AttemptFiles {
     /// The last periodic checkpoint.
     pub(crate) step: u64,
     pub(crate) saved_at: Timestamp,
+    /// At that time it has sent only its outputs, because another node writes the checkpoint.
+    pub(crate) is_without_checkpoint: bool,
 }
 
 #[derive(Debug, Clone)]

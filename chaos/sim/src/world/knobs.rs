@@ -403,6 +403,17 @@ impl Knobs {
         knobs
     }
 
+    /// Those of a world with elastic jobs that has files.
+    pub(crate) fn for_outputs(seed: u64) -> Self {
+        let mut rng = Rng::of(seed, "knobs for outputs");
+        loop {
+            let knobs = Self::for_elastic_jobs(rng.draw());
+            if knobs.has_files {
+                return knobs;
+            }
+        }
+    }
+
     /// The knobs for the world with billing. A third of its runs is calm.
     pub(crate) fn for_billing(seed: u64) -> Self {
         let mut rng = Rng::of(seed, "knobs for billing");

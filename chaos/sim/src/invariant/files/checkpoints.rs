@@ -11,6 +11,7 @@ use specs::id::Epoch;
 use specs::job::files::{CheckpointSpec, Digest};
 use specs::site::CLOCK_DRIFT_PERMILLE_MAX;
 use specs::unit::Millis;
+use specs::version::ClusterVersion;
 use specs::wire::agent::{Ending, Launch};
 use specs::wire::parts::{Part, PartKind, PendingFiles};
 
@@ -78,7 +79,8 @@ pub(super) fn note_dead_nodes(world: &mut World, site: usize, state: &State) {
             && state.nodes.get(&world.node(**at).id).is_none_or(|it| it.suspicion.is_some())
     });
     let held: Vec<PendingFiles> = dead.flat_map(|at| world.pending_files(*at)).collect();
-    for it in held.iter().filter(|it| !it.lacks_checkpoint) {
+    for it in held.iter().filter(|it| !it.lacks_checkpoint || state.version >= ClusterVersion::V35)
+    {
         world.files.oracle.attempts.entry((it.job, it.epoch)).or_default().was_silent = true;
     }
 }

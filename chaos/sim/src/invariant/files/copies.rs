@@ -65,7 +65,8 @@ pub(crate) fn on_disk_loss(world: &mut World, index: usize) -> BrokenProperties 
         }
     }
     for job in oracle.protected_jobs.iter().filter(|job| state.job_files.contains(*job)) {
-        if !has_checkpoint(state, *job, |id| survives(world, index, id)) {
+        let mut holders = holders(state, *job).into_iter();
+        if !holders.any(|job| has_checkpoint(state, job, |id| survives(world, index, id))) {
             found.push((RESUMES, format!("each checkpoint of {job} needs {}", store.name)));
         }
     }
@@ -108,6 +109,15 @@ fn survives(world: &World, lost: usize, id: &FolderId) -> bool {
     let Some(folder) = world.sites[lost.site].log.latest().folders.get(id) else { return false };
     let mut others = world.files.stores_of(lost.site).filter(|store| store.name != lost.name);
     others.any(|store| folder.stores.contains(&store.name) && store.folders.contains_key(id))
+}
+
+/// The job, and the other starts of its notebook.
+fn holders(state: &State, job: JobId) -> Vec<JobId> {
+    let start = state.job_files.get(&job).and_then(|record| record.notebook.as_ref());
+    let Some(start) = start else { return vec![job] };
+    let all = state.job_files.iter();
+    let starts = all.filter(|(_, it)| it.notebook.as_ref().is_some_and(|it| it.key == start.key));
+    starts.map(|(job, _)| *job).collect()
 }
 
 /// True if each folder of one of the job's checkpoints passes the test.
