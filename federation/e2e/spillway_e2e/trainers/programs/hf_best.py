@@ -1,4 +1,4 @@
-"""Hugging Face's Trainer with TensorBoard events in the checkpoint folder. Its first save is its best model."""
+"""Hugging Face's Trainer with TensorBoard events in the folder $LOGS. Its first save is its best model."""
 
 import json
 import os
@@ -35,6 +35,7 @@ def metrics(_: object) -> dict[str, float]:
     return {"error": trainer.state.global_step}
 
 
+os.environ["TENSORBOARD_LOGGING_DIR"] = os.path.join(os.environ["LOGS"], "runs")
 model = GPT2LMHeadModel(GPT2Config(vocab_size=100, n_embd=8, n_layer=1, n_head=1))
 data = [{"input_ids": row, "labels": row} for row in torch.randint(100, (64, 8))]
 arguments = TrainingArguments(

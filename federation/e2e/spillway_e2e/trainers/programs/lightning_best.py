@@ -1,4 +1,4 @@
-"""Lightning with its default logger in the checkpoint folder. Its first save is its best model."""
+"""Lightning with its default logger and its best model in the folder $LOGS. Its first save is its best model."""
 
 import os
 import time
@@ -36,10 +36,12 @@ class AnnouncedCheckpoint(ModelCheckpoint):
         trainer.should_stop = os.environ["SPILLWAY_EPOCH"] == os.environ["LAST_ATTEMPT"]
 
 
-saver = AnnouncedCheckpoint("ckpt", monitor="error", every_n_train_steps=20, save_last=True)
+logs = os.environ["LOGS"]
+best = ModelCheckpoint(logs, monitor="error", every_n_train_steps=20)
+last = AnnouncedCheckpoint("ckpt", every_n_train_steps=20, save_top_k=0, save_last=True)
 trainer = lightning.Trainer(
-    default_root_dir="ckpt", max_epochs=-1, callbacks=[saver], log_every_n_steps=1, enable_progress_bar=False
+    default_root_dir=logs, max_epochs=-1, callbacks=[best, last], log_every_n_steps=1, enable_progress_bar=False
 )
 data = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(torch.randn(800, 8)), batch_size=4)
 trainer.fit(Model(), data, ckpt_path="ckpt/last.ckpt" if Path("ckpt/last.ckpt").exists() else None)
-Path("best").write_text(f"{torch.load(saver.best_model_path, weights_only=False)['global_step']}\n")
+Path("best").write_text(f"{torch.load(best.best_model_path, weights_only=False)['global_step']}\n")
