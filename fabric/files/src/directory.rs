@@ -42,6 +42,7 @@ pub struct Directory {
     owners: Option<Owners>,
     pub(crate) skips_environments: bool,
     skips_dot_files: bool,
+    pub(crate) keeps_inner_links: bool,
 }
 
 /// The user ids that a directory's writer has.
@@ -68,6 +69,7 @@ impl Directory {
             owners: None,
             skips_environments: false,
             skips_dot_files: false,
+            keeps_inner_links: false,
         })
     }
 
@@ -94,6 +96,12 @@ impl Directory {
     #[must_use]
     pub fn without_dot_files(self) -> Self {
         Self { skips_dot_files: true, ..self }
+    }
+
+    /// Makes a scan keep each link that stays in this directory, even if it leaves the scan's roots.
+    #[must_use]
+    pub fn with_inner_links(self) -> Self {
+        Self { keeps_inner_links: true, ..self }
     }
 
     #[must_use]

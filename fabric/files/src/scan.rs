@@ -280,7 +280,10 @@ fn portable_target(
     let destination = directory
         .absolute_paths()
         .filter_map(|top| path::resolve_link(top, path, &target, |it| directory.read_link(it).ok()))
-        .find(|it| roots.iter().any(|root| path::below(it, root.as_bytes()).is_some()));
+        .find(|it| {
+            directory.keeps_inner_links
+                || roots.iter().any(|root| path::below(it, root.as_bytes()).is_some())
+        });
     let Some(destination) = destination else {
         return Err(SkipReason::LeadsOutside(path::display(&target)));
     };

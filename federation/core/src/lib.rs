@@ -56,7 +56,7 @@ pub use federation_state::rules::files::copies::select_dropped_copies;
 pub use federation_state::rules::files::imports::imported_folders;
 pub use federation_state::rules::files::incomplete::{is_replaceable, needs_rerun};
 pub use federation_state::rules::files::inputs::{
-    check_home, check_source_jobs, inherit_residency, results_at, upload_placement,
+    check_source_jobs, inherit_residency, results_at, upload_placement,
 };
 pub use federation_state::rules::files::logs::{check_keeps_output, log_status};
 pub use federation_state::rules::files::mounts::resolve_mounts;
@@ -81,6 +81,7 @@ pub use federation_state::rules::pod_secrets::{secrets_remark, with_account_secr
 pub use federation_state::rules::pushed_sets::{check_owner, check_push, may_be_at};
 pub use federation_state::rules::quota::{check_cpu_quota, with_priority};
 pub use federation_state::rules::reservation::{Window, check_named as check_named_reservation};
+pub use federation_state::rules::residency::check_home;
 pub use federation_state::rules::restart::check_restart;
 pub use federation_state::rules::script_numbers::{array_elements, numbered_jobs, scripts_from};
 pub use federation_state::rules::sessions::{

@@ -14,6 +14,7 @@ mod cache;
 mod cached_inputs;
 mod checkpoint;
 mod collector;
+mod context;
 mod copy;
 pub mod download;
 mod history;
@@ -36,19 +37,15 @@ use std::sync::Arc;
 use fabric_daemon::beside;
 use fabric_files::fetch::Stores;
 use fabric_files::fetch::read_order::ReadOrder;
-use fabric_files::send::{Delivery, FolderSource, Progress};
 use fabric_quic::endpoint::Endpoint;
-use fabric_quic::env::Env;
 use fabric_quic::pool::Pool;
 use gpu_agent_core::KnownAttempt;
 use gpu_agent_machine::data_dir::config::Config;
-use specs::fault::{Fault, FaultCode};
-use specs::id::{LeaseId, NodeId};
+use specs::id::LeaseId;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Launch, NodeOrders};
-use specs::wire::parts::{PENDING_MAX, Part, PendingFiles, SendingAttempt, StoreAddress};
+use specs::wire::parts::{PENDING_MAX, PendingFiles, SendingAttempt, StoreAddress};
 use specs::wire::prefetch::{CacheReport, LargeInput};
-use specs::wire::store::WriteRequest;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::cache::input_cache::{InputCache, InputCacheSetup};
@@ -56,9 +53,10 @@ use crate::files::Attempts;
 use crate::system::directory_tree;
 use cache::FileCache;
 use collector::{Collector, CollectorOrders};
+use context::FileContext;
 use download::Download;
 use outbox::{Outbox, OutboxRecord};
-use outputs::sender::OutputSender;
+use outputs::sender::CarriedSender;
 use prefetch::Prefetcher;
 use sender::Sender;
 
@@ -78,47 +76,6 @@ pub struct JobFiles {
 }
 
 specs::collections!(JobFiles: attempts, prefetcher);
-
-/// What the tasks of all attempts share.
-#[derive(Clone)]
-struct FileContext {
-    env: Env,
-    node: NodeId,
-    attempts: Attempts,
-    stores: Stores,
-    cache: Arc<FileCache>,
-    inputs: Arc<InputCache>,
-    /// Has the mounted data sets that `inputs` cannot take.
-    overflow: Arc<InputCache>,
-    result_permits: Arc<Semaphore>,
-    /// Requests a report.
-    wake: Arc<Notify>,
-}
-
-impl FileContext {
-    /// Returns what a store has taken: the part, or the notice that there is no space for it.
-    async fn send_part(
-        &self,
-        part: &Part,
-        source: Option<Arc<dyn FolderSource>>,
-    ) -> Result<Part, Fault> {
-        let sent = self.send_once(part, source).await;
-        let lack = sent.as_ref().err().filter(|fault| fault.code == FaultCode::DiskFull);
-        let Some(notice) = lack.and_then(|fault| part.without_space(&fault.message)) else {
-            return sent.map(|()| part.clone());
-        };
-        self.send_once(&notice, None).await.map(|()| notice)
-    }
-
-    async fn send_once(
-        &self,
-        part: &Part,
-        source: Option<Arc<dyn FolderSource>>,
-    ) -> Result<(), Fault> {
-        let write = &WriteRequest::of_part(part.clone());
-        self.stores.send_once(&Delivery { write, source, progress: &Progress::default() }).await
-    }
-}
 
 struct TrackedAttempt {
     outbox: Arc<Outbox>,
@@ -298,7 +255,7 @@ impl JobFiles {
         let outbox = Arc::new(outbox);
         let (orders, receiver) = watch::channel(CollectorOrders::default());
         let context = self.context.clone();
-        let outputs = OutputSender::new(context.clone(), outbox.clone(), receiver.clone());
+        let outputs = CarriedSender::new(context.clone(), outbox.clone(), receiver.clone());
         let collector = Collector::new(context.clone(), outbox.clone(), receiver);
         let sender = Sender::new(context.clone(), outbox.clone());
         let shared = outbox.clone();

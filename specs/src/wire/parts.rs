@@ -250,7 +250,7 @@ impl StartFiles {
             inputs: self.inputs.clone(),
             checkpoint,
             loss_notice: self.loss_notice.clone(),
-            output_rules: self.output_rules.clone(),
+            output_rules: self.output_rules,
             outputs: self.outputs.clone(),
         }
     }

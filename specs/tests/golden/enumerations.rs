@@ -35,16 +35,17 @@ use specs::wire::store::CopyState;
 
 type Numbers = Vec<(u32, &'static str)>;
 
+macro_rules! list {
+    ($($name:ident),* $(,)?) => {
+        vec![$((
+            stringify!($name),
+            $name::ALL.iter().map(|value| (value.number(), value.as_str())).collect(),
+        )),*]
+    };
+}
+
 /// Every enumeration with its numbers and texts.
 pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
-    macro_rules! list {
-        ($($name:ident),* $(,)?) => {
-            vec![$((
-                stringify!($name),
-                $name::ALL.iter().map(|value| (value.number(), value.as_str())).collect(),
-            )),*]
-        };
-    }
     list![
         AttemptPhase,
         BoundUnit,

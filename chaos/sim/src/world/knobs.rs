@@ -403,7 +403,7 @@ impl Knobs {
         knobs
     }
 
-    /// Those of a world with elastic jobs that has files.
+    /// The knobs for the world with outputs: elastic jobs that have files.
     pub(crate) fn for_outputs(seed: u64) -> Self {
         let mut rng = Rng::of(seed, "knobs for outputs");
         loop {

@@ -77,8 +77,8 @@ pub(crate) async fn submit(
     mut inputs: Vec<Input>,
 ) -> Outcome<()> {
     check(args, &inputs)?;
-    let target =
-        args.fetch.as_deref().map(|folder| fetch::prepare(folder, &mut inputs)).transpose()?;
+    let specs = inputs.iter_mut().map(|input| &mut input.spec);
+    let target = args.fetch.as_deref().map(|folder| fetch::prepare(folder, specs)).transpose()?;
     let output = app.output(args.format);
     let uploads = PendingUploads::scan(inputs.iter().map(|input| &input.spec), &Console)?;
     if !args.yes {

@@ -9,10 +9,11 @@ import unittest
 from collections import Counter
 from dataclasses import dataclass
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from spillway_e2e.harness import job_file, kill_machine
+from spillway_e2e.harness import free_address, job_file, kill_machine
 from spillway_e2e.outputs.lab import drain, found, read_tree, undrain
 from spillway_e2e.outputs.random_writer import SLOTS
 
@@ -34,6 +35,8 @@ class Script:
 class Scripts(unittest.TestCase):
     def setUp(self) -> None:
         self.home = found(self, "berlin", nodes=4)
+        # With two stores, nodes keep their files and may send them again.
+        self.home.start_store("--max=10Gi", f"--listen={free_address()}")
         self.host = found(self, "giga", nodes=4)
         self.home.join(self.host)
         subprocess.run(["mount", "-t", "tmpfs", "tmpfs", SHARED], check=True)
@@ -153,7 +156,7 @@ class Scripts(unittest.TestCase):
         expected = read_tree(script.shared / "out")
         shutil.rmtree(copy)
         attempts = job["attempts"]
-        pairs = list(zip(attempts, attempts[1:], strict=False))
+        pairs = list(pairwise(attempts))
         self.counts.update(scripts=1, attempts=len(attempts), gaps=bool(job["gaps"]), equal=actual == expected)
         self.counts.update(resizes=sum(len(one["nodes"]) != len(other["nodes"]) for one, other in pairs))
         self.counts.update(moves=sum(one["host"] != other["host"] for one, other in pairs))

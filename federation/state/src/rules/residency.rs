@@ -3,9 +3,11 @@
 //! A name can have an operator's entry and an owner's pushed data set. The rules of both apply.
 
 use alloc::collections::BTreeSet;
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use specs::fault::{Fault, FaultCode};
 use specs::id::{Country, DataName, SiteId};
 use specs::job::packed::PackedSpec;
 use specs::job::{DataNeed, JobSpec};
@@ -135,6 +137,29 @@ pub fn time_to_bring(bytes: u64, link: Option<&Link>) -> Millis {
     let mbit = link.map_or(LINK_MBIT_DEFAULT, |link| link.mbit_per_second.max(1));
     let millis = u128::from(bytes) * 8 / (u128::from(mbit) * 1_000);
     Millis(u64::try_from(millis).unwrap_or(u64::MAX))
+}
+
+/// Checks that the files of a job may be stored at this site, its home, and that it has a store.
+///
+/// # Errors
+/// `forbidden` or `conflict`, with the reason.
+pub fn check_home(state: &State, spec: &JobSpec) -> Result<(), Fault> {
+    let Some(site) = &state.site else { return Ok(()) };
+    let forbidden = forbidden(state, spec, &site.site, site.country);
+    if forbidden.is_some() || !allows(&spec.placement.residency, site.country) {
+        let message = format!(
+            "the files of a job are stored at its home, and its data residency forbids {} ({})",
+            site.site, site.country
+        );
+        return Err(Fault::new(FaultCode::Forbidden, message)
+            .with_hint("submit it at a site where its data may be"));
+    }
+    if state.stores.is_empty() {
+        let message = format!("{} has no store for the files of jobs", site.site);
+        return Err(Fault::new(FaultCode::Conflict, message)
+            .with_hint("an admin starts one: `federation store serve --dir DIR --max SIZE`"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -113,6 +113,14 @@ specs::message! {
         5 => inherits: Option<JobId>,
         /// What attempts have started without.
         6 => losses: Vec<String>,
+        /// The nodes whose last outputs a later attempt has started without. Only theirs are merged
+        /// if they still arrive: any others would bring back files that the job has deleted.
+        7 => unsent: Vec<UnsentOutputs>,
+    }
+
+    pub struct UnsentOutputs {
+        1 => epoch: Epoch,
+        2 => ranks: Vec<u32>,
     }
 
     /// The latest outputs from one node of an attempt.
@@ -246,7 +254,7 @@ impl JobFiles {
         self.carried.as_ref().map(|carried| carried.rules).unwrap_or_default()
     }
 
-    /// Those from below `ClusterVersion::V35` are numbered by their positions.
+    /// Checkpoints from below `ClusterVersion::V35` are numbered by their positions.
     pub fn numbered_checkpoints(&self) -> impl Iterator<Item = (u64, &StoredCheckpoint)> {
         (1..).zip(&self.checkpoints).map(|(position, it)| (it.number.max(position), it))
     }

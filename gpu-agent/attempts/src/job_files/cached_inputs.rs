@@ -10,7 +10,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::job::files::{Folder, size_text};
 use specs::wire::parts::InputFiles;
 
-use super::FileContext;
+use super::context::FileContext;
 use super::copy::copy_file;
 use crate::cache::input_cache::{EntryState, HeldEntry};
 use crate::cache::input_metrics::CacheLookup;

@@ -14,8 +14,8 @@ use specs::wire::agent::{Cause, Ending};
 use specs::wire::parts::{Part, PartKind, short_note};
 use tokio::sync::watch;
 
-use super::FileContext;
 use super::checkpoint::{AnnouncedCheckpoint, Announcement, CopiedCheckpoint};
+use super::context::FileContext;
 use super::copy::{copy_entry, no_work_folder, open_for_copy, open_work_folder, skipped_note};
 use super::history::AnnouncedFiles;
 use super::notebook_folder::{self, FolderSave, SavedState};
@@ -341,6 +341,8 @@ impl Collector {
         let ending = exit.as_ref().map(|exit| exit.outcome.ending);
         self.outbox.record().has_whole_outputs =
             matches!(ending, Some(Ending::Exited | Ending::Stopped)) && !self.outbox.has_rebooted;
+        self.outbox.record().has_succeeded =
+            exit.as_ref().is_some_and(|exit| exit.outcome.is_success());
         let mut parts = Vec::new();
         if is_unknown || record.checkpoint.is_some() {
             parts.push(NewPart { part: self.part(PartKind::End), bytes: None });

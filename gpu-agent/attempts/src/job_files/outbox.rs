@@ -97,6 +97,8 @@ specs::message! {
         2001 => stream_paths: Vec<String>,
         /// What the restored outputs lack; usually empty.
         2002 => loss: String,
+        /// Its tasks on this node have exited with 0.
+        2003 => has_succeeded: bool,
     }
 
     pub struct WaitingPart {
@@ -141,6 +143,7 @@ impl OutboxRecord {
             synced_number: 0,
             boot_id: boot_id(),
             keeps_work_folder: false,
+            has_succeeded: false,
             has_whole_outputs: false,
             retained: Vec::new(),
         }

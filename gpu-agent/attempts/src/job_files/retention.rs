@@ -11,7 +11,7 @@ use specs::unit::{Instant, Millis};
 use specs::wire::parts::{Part, PartKind};
 use specs::wire::store::{CopyState, WriteRequest};
 
-use super::FileContext;
+use super::context::FileContext;
 use super::outbox::{Outbox, WaitingPart};
 
 /// The pause between questions grows with the age of the part, within these bounds.

@@ -15,12 +15,12 @@ use specs::job::files::{CheckpointSpec, Digest};
 use specs::unit::Millis;
 use specs::wire::parts::{Part, PartKind, short_note};
 
-use super::FileContext;
+use super::context::FileContext;
 use super::copy::{open_work_folder, skipped_note};
 use super::notebook_folder;
 use super::outbox::{Outbox, OutboxRecord, WaitingPart};
 use super::outputs::listing::OutputLister;
-use super::outputs::sender::OutputSender;
+use super::outputs::sender::CarriedSender;
 use super::retention::Retention;
 
 const RETRY: Backoff = Backoff { base: Millis(25), cap: Millis(2_000) };
@@ -48,7 +48,7 @@ impl Sender {
     }
 
     /// Returns when the outbox is closed and empty, and retains nothing.
-    pub(super) async fn run(self, outputs: &OutputSender) {
+    pub(super) async fn run(self, outputs: &CarriedSender) {
         let env = &self.context.env;
         let mut last: Option<PackedPart> = None;
         let mut failures = 0;

@@ -19,6 +19,7 @@ use crate::world::coverage::Mark;
 
 const KEPT_OR_NAMED: &str = "S10: what a job wrote to its outputs is kept, or it has a gap";
 const KEPT_AT_STOP: &str = "S10: after a stop, a job starts with the outputs of that moment";
+const NOT_MERGED: &str = "S10: without a gap, no earlier attempt brings back a deleted file";
 
 /// A node has written to the outputs, and packs them. The part also has the node's share of the
 /// restored ones.
@@ -62,6 +63,9 @@ pub(super) fn check_results(world: &World, state: &State, job: &Job) -> BrokenPr
     };
     let last = if record.result_epoch == Epoch(0) { job.epoch } else { record.result_epoch };
     let results = results_at(state, job.id, "");
+    if record.earlier.is_some() && job_view(state, job, None).gaps.is_empty() {
+        return vec![(NOT_MERGED, format!("{} has {:?}", job.id, record.earlier))];
+    }
     check_gap(state, job, &missing_writes(&world.files.oracle, job, last, results.all_parts()))
 }
 

@@ -47,7 +47,7 @@ fn result_files(site: &Site<'_>, job: &str) -> Vec<String> {
 fn outputs_follow_a_gang_and_its_rerun_unless_the_job_turns_that_off() {
     let world = World::new();
     let site = world.site(SitePlan { nodes: 2, ..SitePlan::small("berlin") });
-    let _store = start_store(&site, "s1", "1Gi");
+    let _stores = ["s1", "s2"].map(|name| start_store(&site, name, "1Gi"));
     let script = format!(
         "mkdir -p out; echo $SPILLWAY_EPOCH >>out/rank$NODE_RANK.csv
          [ $NODE_RANK = 0 ] || {{ [ $SPILLWAY_EPOCH = 3 ] || sleep 1000; exit 0; }}
@@ -69,6 +69,22 @@ fn outputs_follow_a_gang_and_its_rerun_unless_the_job_turns_that_off() {
     restart_twice(&site, &merged);
     assert_eq!(fetch(&site, "merged:out/rank0.csv"), "3\n");
     assert_eq!(fetch(&site, "merged:out/model-1"), "best\n");
+}
+
+#[test]
+fn a_link_from_the_outputs_to_the_checkpoint_follows_the_job() {
+    let world = World::new();
+    let site = world.site(SitePlan::small("berlin"));
+    let _store = start_store(&site, "s1", "1Gi");
+    let script = format!(
+        "mkdir -p out; cat out/best >>out/seen
+         [ $SPILLWAY_EPOCH != 1 ] || ln -s ../ckpt out/best {RUNS_TWICE_MORE}"
+    );
+    restart_twice(
+        &site,
+        &submit(&site, "train", &script, "outputs: [out], checkpoint: {path: ckpt}"),
+    );
+    assert_eq!(fetch(&site, "train:out/seen"), "1\n2\n");
 }
 
 #[test]
@@ -126,20 +142,22 @@ fn default_results_are_the_visible_files_that_the_tasks_wrote() {
 }
 
 #[test]
-fn fetch_copies_the_results_and_spares_what_the_user_has_changed() {
+fn fetch_copies_the_results_and_spares_files_that_the_user_has_changed() {
     let world = World::new();
     let site = world.site(SitePlan::small("berlin"));
     let _store = start_store(&site, "s1", "1Gi");
     let code = folder_with(&world, "code", &[["notes", "old"], ["model", "old"]]);
     let code = code.to_str().unwrap();
-    let script =
-        format!("echo job | tee notes model new added; echo user | tee {code}/notes {code}/added");
+    let script = format!(
+        "mkdir runs; echo job | tee notes model new added runs/log\n\
+         echo user | tee {code}/notes {code}/added {code}/runs"
+    );
     let file = job_file(&world, "train", &script, "");
     let run = site.run(&["job", "run", &file, "--upload", code, "--fetch", code]);
     assert!(run.err.contains("notes") && run.err.contains("added"), "{run:?}");
-    let contents = ["notes", "added", "model", "new"]
+    let contents = ["notes", "added", "runs", "model", "new"]
         .map(|name| fs::read_to_string(format!("{code}/{name}")).unwrap());
-    assert_eq!(contents, ["user\n", "user\n", "job\n", "job\n"]);
+    assert_eq!(contents, ["user\n", "user\n", "user\n", "job\n", "job\n"]);
 }
 
 #[test]

@@ -138,7 +138,7 @@ fn outputs_of_stopped_attempts_complete_the_results_outside_the_checkpoint() {
         "rm out/ckpt/1; for file in best ckpt/2; do echo 2 >out/$file; done; save",
         "echo 3 >out/last",
     ];
-    run_attempts(&site, &steps, "checkpoint: {path: out/ckpt}, outputs: out");
+    run_attempts(&site, &steps, "checkpoint: {path: out/ckpt, outputs: false}, outputs: out");
     assert_eq!(fetch(&site, "train:out/best"), "2\n");
     let listed = site.run(&["job", "files", "ls", "train", "-o", "name"]).success();
     assert_eq!(listed, "out/ckpt/2\nout/ckpt/2\nout/last\nout/best\nout/first\n");

@@ -213,8 +213,8 @@ impl Copier {
         let mut files = access.run(copier.select(client, &access.stores, job, view)).await?;
         for path in target.spare_changes(&mut files.selection) {
             client.note(&format!(
-                "warning: `{path}` has changed here since the submission, and stays as it is; to get \
-                 the job's version, use `federation job cp {}:{path} DEST`",
+                "warning: `{path}` has changed here since the submission, or has another type, and \
+                 stays as it is; to get the job's version, use `federation job cp {}:{path} DEST`",
                 job.id
             ));
         }

@@ -1,6 +1,8 @@
 //! Copies the results of a job into a folder in which its user may have worked since the submission.
 
+use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -43,8 +45,17 @@ impl FetchTarget {
     pub(super) fn spare_changes(&self, selection: &mut Selection) -> Vec<String> {
         let mut spared = Vec::new();
         let Ok(folder) = Directory::open(&self.folder) else { return spared };
+        let mut obstacles: Vec<Vec<u8>> = Vec::new();
         selection.entries.retain(|selected| {
             let entry = &selected.entry;
+            if obstacles.iter().any(|it| path::below(&entry.path.0, it).is_some()) {
+                return false;
+            }
+            if self.has_other_type(entry) {
+                obstacles.push(entry.path.0.clone());
+                spared.push(path::display(&entry.path.0));
+                return false;
+            }
             let is_changed = entry.kind != EntryKind::Directory
                 && has_changed(&folder, &entry.path.0, self.submitted_at);
             if is_changed && !has_content(&folder, entry) {
@@ -53,6 +64,13 @@ impl FetchTarget {
             !is_changed
         });
         spared
+    }
+
+    /// True if only one of the entry and the user's file at its path is a directory.
+    fn has_other_type(&self, entry: &Entry) -> bool {
+        let found = fs::symlink_metadata(self.folder.join(OsStr::from_bytes(&entry.path.0)));
+        !entry.path.0.is_empty()
+            && found.is_ok_and(|it| it.is_dir() != (entry.kind == EntryKind::Directory))
     }
 }
 

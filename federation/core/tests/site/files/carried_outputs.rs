@@ -1,7 +1,10 @@
 //! The outputs that follow a job from one attempt to the next, and default results.
 
-use federation_core::{SpaceShortage, WriteKind, select_evictions};
+use federation_core::{Reply, SpaceShortage, WriteKind, select_evictions};
+use specs::fault::FaultCode;
+use specs::id::Epoch;
 use specs::job::JobSpec;
+use specs::job::files::Digest;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Ending, Outcome};
@@ -9,7 +12,7 @@ use specs::wire::parts::{Part, PartKind};
 
 use super::dead_nodes::waits_after;
 use super::earlier_outputs::{can_evict, start_files, stop};
-use super::lab::{part, site_of_version, trainer};
+use super::lab::{part, refusal, site_of_version, trainer};
 use crate::common::Site;
 
 fn running(spec: JobSpec) -> Site {
@@ -57,6 +60,27 @@ fn a_dead_node_leaves_its_latest_copy_and_a_gap_that_names_it() {
     assert_eq!(restored_digests(&site), [2]);
     let [gap] = site.files_of(1).gaps.try_into().unwrap();
     assert!(gap.message.contains("attempt 1 wrote on n1 after its last checkpoint"), "{gap:?}");
+}
+
+#[test]
+fn only_outputs_that_the_next_attempt_has_started_without_are_merged_later() {
+    let mut site = running(trainer(2));
+    stop(&mut site);
+    let [sent, late] = [0, 1].map(|rank| Part {
+        kept_names: Some(Digest([1; 32])),
+        ..outputs(PartKind::Result, rank.into(), rank)
+    });
+    site.send(&sent);
+    waits_after(&mut site, 20);
+    site.start(1);
+    assert_eq!(site.send(&sent), Reply::Done, "the attempt may still need it");
+    for rank in [0, 1] {
+        site.send(&Part { epoch: Epoch(2), ..outputs(PartKind::Outputs, rank.into(), rank + 2) });
+    }
+    assert_eq!(refusal(site.send(&sent)), FaultCode::Conflict);
+    assert_eq!(site.send(&late), Reply::Done);
+    let files = site.files_of(1);
+    assert_eq!(Vec::from_iter(files.all_results().map(|it| it.folder.id.digest.0[0])), [2, 3, 1]);
 }
 
 #[test]

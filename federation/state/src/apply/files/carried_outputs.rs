@@ -13,14 +13,16 @@ use specs::job::files::is_within;
 use specs::wire::parts::{Part, PartKind};
 
 use super::folders::{collect_garbage, remove};
-use crate::rules::files::carried_outputs::{lack_folders, lack_inherited, loss_of};
+use crate::rules::files::carried_outputs::{lack_folders, lack_inherited, loss_of, unsent_ranks};
 use crate::rules::files::gaps::lost_files;
 use crate::rules::files::parts::{folder_of, id_of};
-use crate::state::files::{CarriedOutputs, CarriedPart};
+use crate::state::files::{CarriedOutputs, CarriedPart, UnsentOutputs};
 use crate::state::{ATTEMPTS_MAX, Job, JobFiles, State, StoredPart};
 
 /// Most losses that a job lists.
 const LOSSES_MAX: usize = 16;
+/// Begins a loss of a job that this one continues.
+const INHERITED: &str = "in an earlier run, ";
 
 /// The record of a new job. `continued` is the job that it resumes.
 pub(super) fn at_admission(
@@ -40,14 +42,16 @@ pub(super) fn at_admission(
         checkpoint_path,
         inherits: continued.filter(|_| is_heir),
         losses: Vec::new(),
+        unsent: Vec::new(),
     }))
 }
 
 /// Records what a result or a copy of the outputs says about gaps. Call this before it is added.
 pub(super) fn note_losses(record: &mut JobFiles, part: &Part) {
-    let is_final = part.epoch == record.result_epoch;
+    // The loss of a last default result concerns only a job that continues this one.
+    let is_own_loss = !part.is_default || part.epoch != record.result_epoch;
     let Some(carried) = &mut record.carried else { return };
-    if !part.loss.is_empty() && !(part.is_default && is_final) {
+    if is_own_loss && !part.loss.is_empty() {
         carried.add_loss(part.loss.clone());
     }
     let had_outputs = carried.parts.iter().any(|it| it.epoch < part.epoch)
@@ -117,7 +121,7 @@ pub(super) fn handle_results(state: &mut State, id: JobId) {
         .retain(|it| it.epoch < epoch || (it.epoch == epoch && !nodes.contains(&it.part.node)));
 }
 
-/// Records what the attempt that has just begun starts without. Returns the new losses.
+/// Records what the attempt that has just begun starts without. Returns the warnings for it.
 pub(super) fn handle_placement(state: &mut State, job: &Job) -> Vec<String> {
     let Some(record) = state.job_files.get(&job.id) else { return Vec::new() };
     let Some(carried) = &record.carried else { return Vec::new() };
@@ -125,6 +129,12 @@ pub(super) fn handle_placement(state: &mut State, job: &Job) -> Vec<String> {
     let known = carried.losses.len();
     for loss in losses_before(state, job, record) {
         carried.add_loss(loss);
+    }
+    if let Some(previous) = job.attempts.iter().nth_back(1) {
+        let ranks = unsent_ranks(job, record, previous);
+        let epoch = previous.epoch;
+        carried.unsent.extend((!ranks.is_empty()).then_some(UnsentOutputs { epoch, ranks }));
+        carried.unsent.retain(|it| job.attempt(it.epoch).is_some());
     }
     carried.parts.retain(|it| {
         it.part.digest.is_none() || folder_of(state, job.id, record, &it.part).is_some()
@@ -134,11 +144,17 @@ pub(super) fn handle_placement(state: &mut State, job: &Job) -> Vec<String> {
         carried.parts.retain(|it| it.epoch > *dropped);
         carried.add_loss(format!("the outputs of attempt {dropped} were dropped at the limit"));
     }
-    let new = carried.losses[known..].to_vec();
+    let mut warnings = carried.losses[known..].to_vec();
+    // Such a note names an entry that cannot travel, such as a link to a folder of the node.
+    let mut complete = carried.parts.iter().filter(|it| it.part.missing_outputs == Some(0));
+    let noted = complete.find(|it| !it.part.is_incomplete && !it.part.note.is_empty());
+    warnings.extend(
+        noted.map(|it| format!("not restored from attempt {}: {}", it.epoch, it.part.note)),
+    );
     if let Some(record) = state.agreed.job_files.get_mut(&job.id) {
         record.carried = Some(carried);
     }
-    new
+    warnings
 }
 
 fn losses_before(state: &State, job: &Job, record: &JobFiles) -> Vec<String> {
@@ -151,7 +167,11 @@ fn losses_before(state: &State, job: &Job, record: &JobFiles) -> Vec<String> {
         let unrestored = source.results.iter().filter(|part| !part.loss.is_empty()).take(1);
         let of_source = lost_files(state, id, source).into_iter();
         let of_source = of_source.chain(unrestored.map(|part| part.loss.clone()));
-        losses.extend(of_source.map(|loss| format!("in {id}, which it continues, {loss}")));
+        losses.extend(
+            of_source.map(|loss| {
+                format!("{INHERITED}{}", loss.strip_prefix(INHERITED).unwrap_or(&loss))
+            }),
+        );
     }
     if lack_inherited(state, record) {
         losses.push("results of the job that it continues were deleted or evicted".into());

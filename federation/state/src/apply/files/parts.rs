@@ -12,7 +12,7 @@ use specs::wire::parts::{Part, PartKind};
 use super::{carried_outputs, copies, earlier_outputs, folders, logs, notebooks, waits};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
-use crate::rules::files::carried_outputs::is_carried;
+use crate::rules::files::carried_outputs::{is_carried, is_repeated};
 use crate::rules::files::copies::wanted_copies;
 use crate::rules::files::earlier_outputs::is_kept;
 use crate::rules::files::imports;
@@ -124,7 +124,8 @@ fn check_record(state: &State, command: &RecordFolder) -> Result<(), Fault> {
 
 fn add_part(state: &mut State, part: &Part) {
     let Some(job) = state.agreed.jobs.get(&part.job) else { return };
-    let Some(record) = state.job_files.get(&part.job) else { return };
+    let record = state.job_files.get(&part.job).filter(|it| !is_repeated(job, it, part));
+    let Some(record) = record else { return };
     let files = job.spec.files().unwrap_or_default();
     let is_kept = is_kept(state, job, record, part);
     let is_carried = is_carried(job, record, part);

@@ -69,10 +69,10 @@ fn selected_for(state: &State, source: JobId, files: &FileSpec) -> Option<Select
 
 /// Returns the files that the new attempt starts with.
 pub(crate) fn handle_placement(state: &mut State, job: &Job) -> Option<Box<StartFiles>> {
-    let losses = carried_outputs::handle_placement(state, job);
+    let warnings = carried_outputs::handle_placement(state, job);
     let mut files = start_files(state, job)?;
-    for loss in losses {
-        files.add_notice(&format!("warning: {loss}"));
+    for warning in warnings {
+        files.add_notice(&format!("warning: {warning}"));
     }
     if state.version >= ClusterVersion::DATA {
         let of_results = incomplete::notice(state, &job.spec.files()?);

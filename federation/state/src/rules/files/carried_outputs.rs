@@ -5,7 +5,7 @@
 //! * The parts of an attempt stay until every node of a later one has sent its share.
 //! * What a node has not sent when the next attempt is placed becomes a gap.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -14,8 +14,7 @@ use specs::id::{Epoch, JobId, NodeId, Revision};
 use specs::unit::Timestamp;
 use specs::wire::parts::{EarlierOutputs, Part, PartKind, SnapshotOrder};
 
-use super::inputs::node_folders;
-use super::parts::folder_of;
+use super::parts::{folder_of, node_folders};
 use crate::state::files::CarriedPart;
 use crate::state::{Attempt, Job, JobFiles, State, StoredPart};
 
@@ -78,6 +77,31 @@ fn unsent<'a>(
     let by_node = BTreeMap::from_iter(own.map(|it| (&it.part.node, it)));
     let latest = writers(job, record, attempt).iter().map(move |it| (it, by_node.get(it).copied()));
     latest.filter(|(_, part)| part.is_none_or(|it| !it.is_last || it.part.is_incomplete))
+}
+
+/// The ranks whose last outputs an attempt that starts now does not get.
+pub(crate) fn unsent_ranks(job: &Job, record: &JobFiles, attempt: &Attempt) -> Vec<u32> {
+    let nodes = BTreeSet::from_iter(unsent(job, record, attempt).map(|(node, _)| node));
+    let ranks = (0..).zip(&attempt.nodes).filter(|(_, node)| nodes.contains(node));
+    ranks.map(|(rank, _)| rank).collect()
+}
+
+/// True if a later attempt has started with the node's last outputs. A node sends them again if its
+/// home has dropped or lost them.
+pub(crate) fn was_passed_on(job: &Job, record: &JobFiles, part: &Part) -> bool {
+    let carried = record.carried.as_ref().filter(|it| it.rules.restores_outputs);
+    let Some(carried) = carried.filter(|_| part.epoch < job.epoch) else { return false };
+    !carried.unsent.iter().any(|it| it.epoch == part.epoch && it.ranks.contains(&part.rank))
+}
+
+/// True if the part only adds a store to outputs that a later attempt has started with.
+pub(crate) fn is_repeated(job: &Job, record: &JobFiles, part: &Part) -> bool {
+    let Some(folder) = part.folder.as_ref().filter(|_| part.kind == PartKind::Result) else {
+        return false;
+    };
+    part.epoch < job.epoch
+        && part.epoch != record.result_epoch
+        && record.carried_parts().any(|it| it.part.digest == Some(folder.id.digest))
 }
 
 /// True until each node of the job's latest attempt has sent its last outputs, or has given up.

@@ -10,7 +10,7 @@ use specs::wire::agent::{Cause, Ending};
 use specs::wire::parts::{EarlierOutputs, NodeFolder, Part};
 
 use super::carried_outputs;
-use super::inputs::node_folders;
+use super::parts::node_folders;
 use crate::state::{Attempt, Job, JobFiles, State, StoredPart};
 
 /// A task that fails for one of these causes is not at fault.
@@ -28,6 +28,7 @@ const INTERRUPTIONS: [Cause; 7] = [
 pub(crate) fn is_kept(state: &State, job: &Job, record: &JobFiles, part: &Part) -> bool {
     state.version >= ClusterVersion::REPAIRS
         && !carried_outputs::is_carried(job, record, part)
+        && !carried_outputs::was_passed_on(job, record, part)
         && part.kept_names.is_some()
         && part.folder.is_some()
         && job.attempt(part.epoch).is_some_and(|attempt| was_interrupted(record, attempt))

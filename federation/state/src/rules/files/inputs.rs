@@ -16,10 +16,10 @@ use specs::wire::client::ResultState;
 use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
 
 use super::copies::loss_notice;
-use super::parts::{folder_of, result_state};
+use super::parts::{folder_of, node_folders, result_state};
 use super::{carried_outputs, earlier_outputs, imports, mounts, notebooks};
 use crate::rules::residency;
-use crate::state::{Job, JobFiles, State, StoredPart};
+use crate::state::{Job, JobFiles, State};
 
 /// Whether the inputs of a job are at its home.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -240,20 +240,6 @@ pub fn results_at(state: &State, job: JobId, path: &str) -> InputFiles {
     }
 }
 
-/// The stored folders of the parts.
-pub fn node_folders(
-    state: &State,
-    job: JobId,
-    record: &JobFiles,
-    parts: &[StoredPart],
-) -> Vec<NodeFolder> {
-    let folders = parts.iter().filter_map(|part| {
-        let folder = folder_of(state, job, record, part)?;
-        Some(NodeFolder { node: Some(part.node.clone()), folder })
-    });
-    folders.collect()
-}
-
 /// Restricts a job to the countries and sites in which the results of `source` may be. Returns false
 /// if none is left.
 #[must_use]
@@ -277,27 +263,4 @@ pub fn inherit_residency(state: &State, source: &JobSpec, spec: &mut JobSpec) ->
 #[must_use]
 pub fn upload_placement(state: &State, spec: &PackedSpec) -> PlacementSpec {
     residency::narrowed(state, spec).outline().placement.clone()
-}
-
-/// Checks that the files of a job may be stored at this site, its home, and that it has a store.
-///
-/// # Errors
-/// `forbidden` or `conflict`, with the reason.
-pub fn check_home(state: &State, spec: &JobSpec) -> Result<(), Fault> {
-    let Some(site) = &state.site else { return Ok(()) };
-    let forbidden = residency::forbidden(state, spec, &site.site, site.country);
-    if forbidden.is_some() || !residency::allows(&spec.placement.residency, site.country) {
-        let message = format!(
-            "the files of a job are stored at its home, and its data residency forbids {} ({})",
-            site.site, site.country
-        );
-        return Err(Fault::new(FaultCode::Forbidden, message)
-            .with_hint("submit it at a site where its data may be"));
-    }
-    if state.stores.is_empty() {
-        let message = format!("{} has no store for the files of jobs", site.site);
-        return Err(Fault::new(FaultCode::Conflict, message)
-            .with_hint("an admin starts one: `federation store serve --dir DIR --max SIZE`"));
-    }
-    Ok(())
 }

@@ -13,9 +13,9 @@ use specs::wire::parts::Part;
 use specs::wire::store::CopyState;
 
 use super::copies::wanted_copies;
-use super::inputs::check_home;
 use super::space::RESULT_KEPT;
 use crate::rules::account::is_purged;
+use crate::rules::residency::check_home;
 use crate::state::{Job, LogKey, NodeLog, State, StoredFolder};
 
 /// Most lost segments in one status.

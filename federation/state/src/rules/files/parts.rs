@@ -7,6 +7,7 @@
 //!   interrupted attempts only fill the paths that the results lack.
 
 use alloc::format;
+use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, JobId, SiteId};
@@ -15,9 +16,9 @@ use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::Ending;
 use specs::wire::client::ResultState;
-use specs::wire::parts::{Part, PartKind};
+use specs::wire::parts::{NodeFolder, Part, PartKind};
 
-use super::carried_outputs::is_carried;
+use super::carried_outputs::{is_carried, is_repeated};
 use super::{earlier_outputs, logs};
 use crate::state::{Attempt, Job, JobFiles, State, StoredPart};
 
@@ -144,6 +145,7 @@ fn check_result(
 ) -> Result<(), Fault> {
     if record.result_epoch == part.epoch
         || is_carried(job, record, part)
+        || is_repeated(job, record, part)
         || earlier_outputs::is_kept(state, job, record, part)
     {
         return Ok(());
@@ -228,4 +230,18 @@ pub fn folder_of(
     let id = id_of(state, job, record, part.digest?)?;
     let stored = state.folders.get(&id)?;
     Some(Folder { id, bytes: stored.bytes, files: stored.files })
+}
+
+/// The stored folders of the parts.
+pub fn node_folders(
+    state: &State,
+    job: JobId,
+    record: &JobFiles,
+    parts: &[StoredPart],
+) -> Vec<NodeFolder> {
+    let folders = parts.iter().filter_map(|part| {
+        let folder = folder_of(state, job, record, part)?;
+        Some(NodeFolder { node: Some(part.node.clone()), folder })
+    });
+    folders.collect()
 }

@@ -17,8 +17,11 @@ use crate::job_files::outbox::{Outbox, OutboxRecord};
 use crate::job_files::restored::{RestoredFiles, RestoredList};
 use crate::lifecycle::setup_marker::SetupMarker;
 
+/// Most files that a message names.
+const NAMED_FILES_MAX: usize = 5;
+
 /// What decides the outputs of an attempt. Its methods block on the disk.
-pub(in crate::job_files) struct OutputLister {
+pub(in super::super) struct OutputLister {
     record: OutboxRecord,
     checkpoint: RestoredFiles,
     outputs: RestoredFiles,
@@ -26,19 +29,16 @@ pub(in crate::job_files) struct OutputLister {
     setup_end: u64,
 }
 
-pub(in crate::job_files) struct ListedOutputs {
+pub(in super::super) struct ListedOutputs {
     /// Ordered by path, with marks.
-    pub(in crate::job_files) entries: Vec<Entry>,
-    pub(in crate::job_files) skipped: Vec<Skipped>,
+    pub(in super::super) entries: Vec<Entry>,
+    pub(in super::super) skipped: Vec<Skipped>,
     /// Names the default results that exceed the limit.
     excess: Option<String>,
 }
 
 impl OutputLister {
-    pub(in crate::job_files) async fn of(
-        attempts: &Attempts,
-        outbox: &Outbox,
-    ) -> Result<Self, Fault> {
+    pub(in super::super) async fn of(attempts: &Attempts, outbox: &Outbox) -> Result<Self, Fault> {
         let record = outbox.record().clone();
         let marker = SetupMarker::of(attempts, outbox.lease());
         Ok(Self {
@@ -50,7 +50,7 @@ impl OutputLister {
     }
 
     /// The node's part of the job's results, or of a snapshot of them.
-    pub(in crate::job_files) fn results(&self, work: &Directory) -> Result<ListedOutputs, Fault> {
+    pub(in super::super) fn results(&self, work: &Directory) -> Result<ListedOutputs, Fault> {
         let OutboxRecord { outputs, rules, .. } = &self.record;
         if rules.has_default_results {
             return self.default_results(work);
@@ -84,7 +84,7 @@ impl OutputLister {
     }
 
     /// Sets the fields of a result that describe its files.
-    pub(in crate::job_files) fn describe(&self, listed: &ListedOutputs, part: &mut Part) {
+    pub(in super::super) fn describe(&self, listed: &ListedOutputs, part: &mut Part) {
         let missing = listed.skipped.iter().filter(|it| it.reason == SkipReason::Missing);
         let missing = BTreeSet::from_iter(missing.map(|it| it.path.as_slice()));
         let named = self.record.outputs.iter().enumerate();
@@ -103,16 +103,20 @@ impl OutputLister {
     fn unrestored_text(&self, entries: &[Entry]) -> Option<String> {
         let mut files =
             entries.iter().filter(|it| it.kind == EntryKind::File && !self.is_stream(it));
-        let first = path::display(&files.next()?.path.0);
+        let named = files.by_ref().take(NAMED_FILES_MAX);
+        let named = Vec::from_iter(named.map(|it| format!("`{}`", path::display(&it.path.0))));
         let others = match files.count() {
             0 => String::new(),
-            count => format!(" and {count} more files"),
+            count => format!(" and {count} more"),
         };
-        Some(format!(
-            "only named outputs follow a job that resumes (--outputs), so writing them again has \
-             replaced what attempt {} wrote to `{first}`{others}",
-            self.record.epoch
-        ))
+        (!named.is_empty()).then(|| {
+            format!(
+                "the job names no --outputs, so it has resumed without these files of attempt {}, \
+                 and any that it wrote again lack their earlier content: {}{others}",
+                self.record.epoch,
+                named.join(", ")
+            )
+        })
     }
 
     /// The files that the tasks have created or changed.
@@ -144,7 +148,10 @@ impl OutputLister {
     }
 
     fn scan(&self, work: &Directory, roots: &[String]) -> Result<Scan, Fault> {
-        let mut scan = Scan::of_roots(work, roots)?;
+        // The next attempt has the checkpoint and the inputs, so it needs the links to them.
+        let may_resume = self.record.rules.restores_outputs && !self.record.has_succeeded;
+        let linked = may_resume.then(|| work.clone().with_inner_links());
+        let mut scan = Scan::of_roots(linked.as_ref().unwrap_or(work), roots)?;
         for scanned in scan.entries.iter_mut().filter(|_| self.record.rules.restores_outputs) {
             *scanned = ScannedEntry { entry: with_restorable_mode(work, scanned), ..*scanned };
         }

@@ -15,18 +15,18 @@ use specs::wire::parts::EarlierOutputs;
 use crate::job_files::outbox::OutboxRecord;
 
 #[derive(Default)]
-pub(in crate::job_files) struct RestoredOutputs {
-    pub(in crate::job_files) parts: Vec<RemoteFolder>,
-    pub(in crate::job_files) selection: Selection,
+pub(in super::super) struct RestoredOutputs {
+    pub(in super::super) parts: Vec<RemoteFolder>,
+    pub(in super::super) selection: Selection,
     /// The entries of the inputs that are unpacked, at their paths in the work folder.
     inputs: Vec<SelectedEntry>,
     /// The paths of the inputs that are not, because the job has deleted them.
-    pub(in crate::job_files) deleted: BTreeSet<Vec<u8>>,
+    pub(in super::super) deleted: BTreeSet<Vec<u8>>,
 }
 
 impl RestoredOutputs {
     /// `parts` are the opened folders of `earlier`.
-    pub(in crate::job_files) fn select(
+    pub(in super::super) fn select(
         record: &OutboxRecord,
         earlier: &EarlierOutputs,
         parts: Vec<RemoteFolder>,
@@ -49,7 +49,7 @@ impl RestoredOutputs {
     }
 
     /// Removes what the outputs replace from an input that goes to `to`.
-    pub(in crate::job_files) fn reduce_input(
+    pub(in super::super) fn reduce_input(
         &mut self,
         record: &OutboxRecord,
         input: &mut Selection,
@@ -87,14 +87,14 @@ impl RestoredOutputs {
     }
 
     /// Removes the restored files for standard output from the checkpoint.
-    pub(in crate::job_files) fn reduce_checkpoint(&self, checkpoint: &mut Selection) {
+    pub(in super::super) fn reduce_checkpoint(&self, checkpoint: &mut Selection) {
         checkpoint
             .entries
             .retain(|it| kind_at(&self.selection, &it.entry.path.0) != Some(EntryKind::File));
     }
 
     /// All entries that are unpacked, ordered by path. An input replaces those before it.
-    pub(in crate::job_files) fn unpacked(&mut self) -> Vec<SelectedEntry> {
+    pub(in super::super) fn unpacked(&mut self) -> Vec<SelectedEntry> {
         let mut entries = self.selection.entries.clone();
         entries.extend(self.inputs.drain(..).rev());
         entries.sort_by(|one, other| one.entry.path.0.cmp(&other.entry.path.0));
@@ -104,7 +104,7 @@ impl RestoredOutputs {
 
     /// Each node keeps its own version of a file that several have written, so that the results
     /// have the conflict. Fewer nodes cannot.
-    pub(in crate::job_files) fn lost_version(&self, nodes: usize) -> Option<String> {
+    pub(in super::super) fn lost_version(&self, nodes: usize) -> Option<String> {
         let mut private = self.selection.entries.iter().filter(|it| it.is_private);
         let file = private.next().filter(|_| self.parts.len() > nodes)?;
         Some(format!(

@@ -22,8 +22,8 @@ use specs::wire::parts::{Part, PartKind, short_note};
 use tokio::sync::{Mutex, watch};
 
 use super::listing::OutputLister;
-use crate::job_files::FileContext;
 use crate::job_files::collector::CollectorOrders;
+use crate::job_files::context::FileContext;
 use crate::job_files::copy::{Copied, copy_entry, open_for_copy};
 use crate::job_files::outbox::Outbox;
 use crate::system::directory_tree;
@@ -35,14 +35,14 @@ const LISTINGS_MAX: u32 = 3;
 const FILE_TIME_LAG: Millis = Millis(1_000);
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-pub(in crate::job_files) struct OutputSender {
+pub(in super::super) struct CarriedSender {
     context: FileContext,
     outbox: Arc<Outbox>,
     orders: watch::Receiver<CollectorOrders>,
-    last: Mutex<Option<OutputCopy>>,
+    last: Mutex<Option<CarriedCopy>>,
 }
 
-struct OutputCopy {
+struct CarriedCopy {
     part: Part,
     /// None if it has no files.
     folder: Option<Arc<PackedFolder>>,
@@ -57,8 +57,8 @@ struct CopyPlan {
     free_bytes: u64,
 }
 
-impl OutputSender {
-    pub(in crate::job_files) fn new(
+impl CarriedSender {
+    pub(in super::super) fn new(
         context: FileContext,
         outbox: Arc<Outbox>,
         orders: watch::Receiver<CollectorOrders>,
@@ -67,7 +67,7 @@ impl OutputSender {
     }
 
     /// Follows the checkpoints that the home records. Never returns.
-    pub(in crate::job_files) async fn run(&self) {
+    pub(in super::super) async fn run(&self) {
         let mut orders = self.orders.clone();
         let mut handled = Timestamp::ZERO;
         while let Ok(ordered) =
@@ -91,7 +91,7 @@ impl OutputSender {
     ///
     /// # Errors
     /// No store has answered.
-    pub(in crate::job_files) async fn precede(&self, next: &Part) -> Result<(), Fault> {
+    pub(in super::super) async fn precede(&self, next: &Part) -> Result<(), Fault> {
         let rules = self.outbox.record().rules;
         if next.kind == PartKind::Checkpoint && rules.restores_any() {
             return self.send_while_running(next.saved_at).await;
@@ -124,7 +124,7 @@ impl OutputSender {
         match self.context.send_part(&copy.part, source).await {
             // A file that was read in place has changed.
             Err(fault) if fault.code == FaultCode::Internal && copy.folder.is_some() => {
-                *copy = OutputCopy {
+                *copy = CarriedCopy {
                     part: failed(copy.part.clone(), &fault),
                     folder: None,
                     is_sent: false,
@@ -142,7 +142,7 @@ impl OutputSender {
         Ok(())
     }
 
-    async fn copy(&self, earlier: Option<&OutputCopy>, is_last: bool) -> OutputCopy {
+    async fn copy(&self, earlier: Option<&CarriedCopy>, is_last: bool) -> CarriedCopy {
         // The home orders the copies by their times, and the clock may be set back.
         let earliest = earlier.map_or(Timestamp::ZERO, |it| it.part.saved_at.after(Millis(1)));
         let saved_at = self.context.env.clock.wall().max(earliest);
@@ -156,7 +156,7 @@ impl OutputSender {
         let folder = match packed {
             Ok(packed) => packed.map(Arc::new),
             Err(fault) => {
-                return OutputCopy { part: failed(part, &fault), folder: None, is_sent: false };
+                return CarriedCopy { part: failed(part, &fault), folder: None, is_sent: false };
             }
         };
         // Most nodes of a gang write nothing, and need not repeat that.
@@ -164,10 +164,10 @@ impl OutputSender {
         let is_repeated = earlier.is_some_and(|it| {
             it.is_sent && !it.part.is_incomplete && it.part.folder == part.folder
         });
-        OutputCopy { part, folder, is_sent: is_empty && is_repeated && !is_last }
+        CarriedCopy { part, folder, is_sent: is_empty && is_repeated && !is_last }
     }
 
-    async fn pack(&self, earlier: Option<&OutputCopy>) -> Result<Option<PackedFolder>, Fault> {
+    async fn pack(&self, earlier: Option<&CarriedCopy>) -> Result<Option<PackedFolder>, Fault> {
         let attempts = self.context.attempts.clone();
         let lease = self.outbox.lease();
         let lister = OutputLister::of(&attempts, &self.outbox).await?;
