@@ -52,7 +52,7 @@ pub(crate) struct SitePlan {
     pub(super) lend: Option<&'static str>,
     /// With `None` the site has the default.
     pub(super) node_lease: Option<&'static str>,
-    /// With a subnet the site has a router and a store. With `None` it has neither.
+    /// With a subnet the site has a router and stores. With `None` it has neither.
     pub(super) subnet: Option<Subnet>,
     /// The round trip that its router adds for other sites.
     pub(super) link_delay: Millis,
@@ -77,14 +77,19 @@ impl SitePlan {
         }
     }
 
-    fn with_init_flags(&self, init: Launch, store_port: u16) -> Launch {
-        let store = self.addresses(store_port);
+    /// A store is reached through the router, which forwards only the ports that it was given.
+    fn with_store_flags(&self, set_up: Launch, port: u16) -> Launch {
+        if self.subnet.is_none() {
+            return set_up.args(&["--no-store"]);
+        }
+        let ServerAddresses { listen, advertise } = self.addresses(port);
+        set_up.args(&["--store-listen", &listen, "--store-advertise", &advertise])
+    }
+
+    fn with_init_flags(&self, init: Launch) -> Launch {
         let mut args = vec!["--country", self.country];
         if self.subnet.is_some() {
-            args.extend(["--store-listen", &store.listen, "--store-advertise", &store.advertise]);
             args.extend(["--suspect-peer-after", SUSPECT_PEER_AFTER]);
-        } else {
-            args.push("--no-store");
         }
         // The jobs write to the demo's directory, and the demo also runs without root.
         args.extend(["--run-as", "agent", "--guests", "any"]);
@@ -207,8 +212,8 @@ impl Workspace {
 
     /// Creates a site, adds controllers and enrols nodes. Returns when all of them are ready.
     pub(super) async fn site(&self, plan: SitePlan, connect: Connect) -> Outcome<Site> {
-        // The store has the first port, and the n-th controller the n-th after it.
-        let ports = (0..=plan.controllers).map(|_| free_port(plan.ip()).map_err(failure_of));
+        // Each controller has two ports: its store's, and then its own.
+        let ports = (0..2 * plan.controllers).map(|_| free_port(plan.ip()).map_err(failure_of));
         let ports = ports.collect::<Outcome<Vec<u16>>>()?;
         let router = self.router(plan, &ports)?;
         let site = self.operator.site(plan.name);
@@ -216,12 +221,13 @@ impl Workspace {
         let mut data_dirs = Vec::new();
         for nth in 1..=plan.controllers {
             let data_dir = self.controller_data_dir(plan, nth);
-            let ServerAddresses { listen, advertise } = plan.addresses(ports[nth]);
+            let ServerAddresses { listen, advertise } = plan.addresses(ports[2 * nth - 1]);
             let set_up = if nth == 1 {
-                plan.with_init_flags(site.init(&data_dir, &listen), ports[0])
+                plan.with_init_flags(site.init(&data_dir, &listen))
             } else {
                 site.add_controller(&data_dir, &listen)
             };
+            let set_up = plan.with_store_flags(set_up, ports[2 * nth - 2]);
             self.finish(set_up.args(&["--advertise", &advertise])).await?;
             processes.push(self.controller(plan, nth)?);
             data_dirs.push(data_dir);
