@@ -163,6 +163,16 @@ class OneSite(BucketTest):
         self.output_of(job)
         self.assertEqual([self.s3.read(f"layers/{name}") for name in ("first", "second")], ["old", "old"])
 
+    def test_an_export_with_lost_files_gets_its_marker_on_request(self) -> None:
+        script = 'mkdir out; >out/$SPILLWAY_EPOCH; [ -e ckpt ] && exit; touch ckpt "$SPILLWAY_CHECKPOINT_FILE"; exit 1'
+        file = job_file("gap", {"run": {"command": script}, "retry": {"on": ["exit"]}})
+        job = self.home.submit(file, "--checkpoint=ckpt", "--no-checkpoint-outputs", "--outputs=out=s3://lab/gap")[0]
+        self.home.run("job", "wait", job)
+        self.assertEqual([gap["kind"] for gap in self.home.job(job)["gaps"]], ["lost-files"])
+        self.assertEqual(self.s3.names_below("gap"), ["2"])
+        self.home.run("job", "files", "export", "--force", job)
+        self.assertEqual(self.s3.names_below("gap"), [".spillway-complete", "2"])
+
     def test_a_failed_job_is_exported_on_request(self) -> None:
         job = self.submit("echo half >out; exit 3", "--outputs=out=s3://lab/half")
         self.assertEqual(self.home.call("job", "wait", job).returncode, 3)

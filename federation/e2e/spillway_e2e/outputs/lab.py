@@ -38,7 +38,8 @@ def undrain(site: Site) -> None:
 
 
 def await_log(site: Site, job: str, epoch: int, text: str) -> None:
-    site.wait_until(f"attempt {epoch} logs {text}", lambda: text in site.call("job", "logs", job, f"--epoch={epoch}").stdout)
+    logs = ["job", "logs", job, f"--epoch={epoch}"]
+    site.wait_until(f"attempt {epoch} logs {text}", lambda: text in site.call(*logs).stdout)
 
 
 def read_tree(folder: Path) -> dict[str, bytes | None]:

@@ -69,6 +69,7 @@ class Releases(unittest.TestCase):
         upload = self.home.directory / "upload"
         upload.mkdir()
         (upload / "train.sh").write_text("echo trained >model\n")
-        job = self.home.submit(job_file("train", {"run": {"command": "sh train.sh"}}), f"--upload={upload}", "--site=giga")[0]
+        file = job_file("train", {"run": {"command": "sh train.sh"}})
+        job = self.home.submit(file, f"--upload={upload}", "--site=giga")[0]
         self.home.run("job", "wait", job)
         self.assertIn("earlier release", self.home.job(job)["gaps"][0]["message"])
