@@ -189,7 +189,8 @@ impl FilesInTransit {
         self.hosts.retain(|peer, _| state.peers.contains(peer));
         self.checks_copies.retain(|peer, _| state.peers.contains(peer));
         self.peer_stores.retain(|peer, _| state.peers.contains(peer));
-        self.sightings.retain(|_, sighting| now.since(sighting.at) < loan_term);
+        self.sightings
+            .retain(|(job, _), it| state.jobs.contains(job) && now.since(it.at) < loan_term);
         self.abandoned.retain(|_, abandonment| now.since(abandonment.at) < loan_term);
         self.waits.retain(|job, timer| state.file_waits.get(job) == Some(&timer.wait));
         let held = self.held_jobs(now, state);
