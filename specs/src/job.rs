@@ -41,7 +41,7 @@ use alloc::vec::Vec;
 use crate::codec::OrDefault;
 use crate::gpu::ProofNeed;
 use crate::id::{
-    AccountId, Country, DataName, GpuClass, JobName, LegacyJobName, ReservationName, SiteId,
+    AccountId, Country, DataName, GpuClass, JobName, LegacyJobName, NodeId, ReservationName, SiteId,
 };
 use crate::job::cluster_options::ClusterOptions;
 use crate::job::container::ContainerSpec;
@@ -80,6 +80,8 @@ pub const RETRIES_MAX: u32 = 1_000;
 pub const GPU_CLASSES_MAX: usize = 16;
 /// Most sites, and most countries, that a job names.
 pub const SITES_MAX: usize = 64;
+/// Most nodes that a job excludes.
+pub const EXCLUDED_NODES_MAX: usize = 4_096;
 /// Most labels.
 pub const LABELS_MAX: usize = 64;
 /// Longest name or value of a label, in bytes.
@@ -315,6 +317,8 @@ crate::message! {
         /// A bit set of [`notify::NotifyEvent`]. Only the home reads this.
         1610 => notify: u32,
         1700 => expose: Option<Box<expose::ExposeSpec>>,
+        /// The nodes of its home on which it must not run, sorted. Only the home reads this.
+        2001 => excluded_nodes: Vec<NodeId>,
     }
 }
 
@@ -505,6 +509,7 @@ impl JobSpec {
             restart_after: None,
             progress: None,
             repeats: None,
+            excluded_nodes: Vec::new(),
             config_maps: Vec::new(),
             setup: None,
             elastic: None,
@@ -596,6 +601,12 @@ impl JobSpec {
         self.script.is_some() && (files.stderr.is_empty() || files.stderr == files.stdout)
     }
 
+    /// True if the job must not run on that node of its home.
+    #[must_use]
+    pub fn excludes(&self, node: &NodeId) -> bool {
+        self.excluded_nodes.binary_search(node).is_ok()
+    }
+
     /// True if an attempt that ended with this cause may be retried.
     #[must_use]
     pub fn retries_on(&self, cause: Cause) -> bool {
@@ -675,6 +686,7 @@ impl JobSpec {
         self.setup.as_ref().map_or(Ok(()), |setup| setup.check())?;
         self.expose.as_ref().map_or(Ok(()), |expose| expose.check(self))?;
         self.check_sizes()?;
+        self.check_excluded_nodes()?;
         self.check_data()?;
         self.check_deadline()?;
         self.needs.check(self.nodes, self.gpus_per_node)?;
@@ -821,6 +833,14 @@ impl JobSpec {
             return Err(JobSpecError { path: "spec.run.workdir", reason });
         }
         Ok(())
+    }
+
+    fn check_excluded_nodes(&self) -> Result<(), JobSpecError> {
+        if self.excluded_nodes.len() <= EXCLUDED_NODES_MAX && self.excluded_nodes.is_sorted() {
+            return Ok(());
+        }
+        let reason = alloc::format!("must be a sorted list of at most {EXCLUDED_NODES_MAX} nodes");
+        Err(JobSpecError { path: "spec.placement.exclude", reason })
     }
 
     fn check_data(&self) -> Result<(), JobSpecError> {

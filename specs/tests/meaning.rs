@@ -330,7 +330,9 @@ fn hints_keep_the_meaning() {
         ("resources: {gpus: 0.5}", Refused("`{milli: 500}`")),
         ("resources: {gpus: {model: 'A100:4'}}", Refused("{model: A100, count: 4}")),
         ("resources: {gpus: {model: Tesla T4}}", Refused("other models as `gpu`")),
-        ("placement: {excludes: [n1]}", Refused("cannot exclude")),
+        ("placement: {excludes: [n1]}", Refused("name nodes in `exclude`")),
+        ("placement: {exclude: ['n[2-1]']}", Refused("not a valid list")),
+        ("placement: {exclude: [N_1]}", Refused("not a node name")),
         ("placement: {topology: rack}", Refused("`rack`; known there")),
     ];
     check(with_spec, "job.yaml", &cases);

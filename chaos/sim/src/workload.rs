@@ -27,6 +27,7 @@ pub(crate) mod reservations;
 mod restarts;
 pub(crate) mod resumable_jobs;
 mod script_shapes;
+mod secrets;
 pub(crate) mod time_limits;
 mod usage;
 mod workflows;
@@ -395,6 +396,7 @@ impl World {
                 | Operation::Quota
                 | Operation::Reserve
                 | Operation::Limit
+                | Operation::RemoveSecrets
                 | Operation::Isolation
                 | Operation::Lend
                 | Operation::Depose
@@ -419,6 +421,12 @@ impl World {
         }
         if let Operation::JobCall { job, epoch, cancels } = operation {
             self.call_from_job(site, job, epoch, cancels);
+        }
+        if operation == Operation::SetSecrets {
+            self.set_secrets(site);
+        }
+        if operation == Operation::RemoveSecrets {
+            self.remove_secrets(site);
         }
         if operation == Operation::Depose {
             self.depose(site);
@@ -493,6 +501,8 @@ impl World {
                 None
             }
             Operation::Isolation
+            | Operation::SetSecrets
+            | Operation::RemoveSecrets
             | Operation::Lend
             | Operation::Depose
             | Operation::Restart

@@ -59,10 +59,18 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut standby = Standby::default();
     loop {
         let now = leadership.borrow_and_update().clone();
+        if now.leader.is_some() {
+            shared.elections.note(shared.env.clock.now(), now.term);
+        }
         if now.own {
             standby = Box::pin(lead(&shared, now.term, standby)).await;
         }
         loop {
+            if shared.group.heard().is_some_and(|silence| silence <= STANDBY_INTERVAL) {
+                // A time before the state was read could be earlier than its suspicions.
+                let state = shared.group.state();
+                shared.run_long(|| standby.note_suspicions(shared.env.clock.now(), &state));
+            }
             match shared.env.timeout(STANDBY_INTERVAL, leadership.changed()).await {
                 Ok(Ok(())) => break,
                 Ok(Err(_closed)) => return,

@@ -43,6 +43,7 @@ use crate::metrics;
 use crate::progress_watchdog::{self, ProgressCounters};
 use crate::reachability::agent_load::AgentLoad;
 use crate::reachability::connections::Connections;
+use crate::reachability::elections::RecentElections;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
 use crate::reachability::wakeup_queue::WakeupQueue;
 use crate::reachability::{advertised_address, agent_redial, departures, removal_check};
@@ -355,6 +356,7 @@ fn assemble(
             awaits_store: built_in_store::to_run(&data_dir.dir, &data_dir.config).is_some().into(),
         },
         alarms: ProtocolAlarms::default(),
+        elections: RecentElections::default(),
         backups: Backups::of(&data_dir.dir),
         timings,
         outputs: TaskOutputs::below(&data_dir.dir),

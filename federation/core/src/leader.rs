@@ -38,6 +38,7 @@ pub(crate) mod queue;
 pub(crate) mod reservation;
 mod rollback;
 mod scheduler;
+mod suspicions;
 mod token_sweep;
 
 use alloc::string::String;
@@ -68,6 +69,7 @@ use old_terms::OldTermsTimer;
 use peers::Peers;
 use rollback::RollbackWatch;
 use scheduler::Scheduler;
+use suspicions::SuspicionTimes;
 use token_sweep::TokenSweep;
 
 pub use alarm::Alarm;
@@ -93,6 +95,7 @@ pub struct Leader {
     answer_bytes_max: usize,
     nodes: Nodes,
     peers: Peers,
+    suspicions: SuspicionTimes,
     indexes: Indexes,
     network: NetworkIndex,
     network_checks: NetworkChecks,
@@ -109,7 +112,7 @@ pub struct Leader {
 
 specs::collections! {
     Leader: nodes, peers, indexes, files, scheduler, rollback, usage, exits, allocations,
-    network_checks
+    network_checks, suspicions
 }
 
 impl Leader {
@@ -124,6 +127,7 @@ impl Leader {
             answer_bytes_max: orders::ANSWER_BYTES_MAX,
             nodes: Nodes::default(),
             peers: Peers::new(reign),
+            suspicions: SuspicionTimes::default(),
             indexes: Indexes::default(),
             network: NetworkIndex::default(),
             network_checks: NetworkChecks::new(reign),
@@ -141,7 +145,9 @@ impl Leader {
 
     /// Starts with the indexes that this controller maintained as a follower.
     #[must_use]
-    pub fn prepared(mut self, standby: Standby) -> Self {
+    pub fn prepared(mut self, mut standby: Standby) -> Self {
+        self.suspicions = core::mem::take(&mut standby.suspicions);
+        self.suspicions.resume(self.reign);
         self.indexes.adopt(standby);
         self
     }
@@ -149,7 +155,7 @@ impl Leader {
     /// Ends the reign. Returns the indexes that this controller's next reign can reuse.
     #[must_use]
     pub fn into_standby(self) -> Standby {
-        self.indexes.into_standby()
+        self.indexes.into_standby(self.suspicions)
     }
 
     /// Sets the size limit for the specs of new leases or loans in one answer. For simulation.
@@ -404,7 +410,8 @@ impl Leader {
         let is_check_due = self.is_check_due(now, state);
         if is_check_due {
             self.poll_ended_allocations(clock, state, &mut commands);
-            self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);
+            self.suspicions.follow(now, state);
+            self.nodes.poll_liveness(clock, state, &self.suspicions, &mut commands, &mut alarms);
             self.poll_peer_liveness(clock, state, &mut commands);
             commands.extend(self.old_terms.poll(now, state));
             if self.files.stores.poll_liveness(now, state) {
@@ -429,7 +436,7 @@ impl Leader {
             peers.poll_grants(
                 clock,
                 state,
-                scheduler.repairs(),
+                scheduler.claims(),
                 &scheduler.prefetches,
                 &mut commands,
             );
@@ -447,8 +454,7 @@ impl Leader {
                 },
                 &mut commands,
             );
-            commands.extend(files.in_transit.poll(clock, state).map(Command::EndFileWaits));
-            commands.extend(files.buckets.poll(clock, state, &files.stores));
+            poll_files(clock, state, files, scheduler, &mut commands);
             nodes.poll_outliers(clock, state, &mut commands, &mut alarms);
             commands.extend(reservation::over(state, at).map(Command::DeleteReservation));
             commands.extend(nodes.poll_evictions(at, state).into_iter().map(Command::EvictJobs));
@@ -474,6 +480,7 @@ impl Leader {
         self.peers.poll_liveness(
             clock,
             state,
+            &self.suspicions,
             |peer| self.rollback.should_pin_revision(state, peer),
             commands,
         );
@@ -527,4 +534,18 @@ impl Leader {
     fn clock(&self, now: Instant) -> LeaderClock {
         LeaderClock { now, at: self.at, reign: self.reign }
     }
+}
+
+fn poll_files(
+    clock: LeaderClock,
+    state: &State,
+    files: &mut files::Files,
+    scheduler: &mut Scheduler,
+    commands: &mut Vec<Command>,
+) {
+    commands.extend(files.in_transit.poll(clock, state).map(Command::EndFileWaits));
+    if files.in_transit.unstored != scheduler.file_locations().unstored {
+        scheduler.set_file_locations(files.locations());
+    }
+    commands.extend(files.buckets.poll(clock, state, &files.stores));
 }

@@ -120,6 +120,7 @@ pub use leader::placement::capacity_index::{
 };
 pub use leader::placement::fragmentation::FragmentationScorer;
 pub use leader::placement::score;
+pub use leader::queue::claims::{Claim, ClaimKind};
 pub use leader::reservation::{ReserveAsk, choose};
 pub use leader::{Alarm, ComparedCounts, Leader, Standby, StoreNews};
 pub use specs::job::packed::PackedSpec;
@@ -159,8 +160,8 @@ pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_vi
 pub use view::usage::UsageSelection;
 pub use view::user::{principal_view, user_view};
 pub use view::warnings::{
-    account_remark, check_data, cpu_remark, data_remark, keep_old_limits, over_quota_remark,
-    quota_remarks,
+    account_remark, check_data, cpu_remark, data_remark, exclusion_remark, keep_old_limits,
+    over_quota_remark, quota_remarks,
 };
 pub use view::why::failure::last_failure;
 pub use view::why::queue::queue_why;

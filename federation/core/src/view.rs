@@ -3,6 +3,7 @@
 pub(crate) mod api_tokens;
 pub(crate) mod buckets;
 pub(crate) mod changes;
+mod claims;
 pub(crate) mod client;
 pub(crate) mod copies;
 pub(crate) mod credentials;

@@ -124,6 +124,12 @@ specs::message! {
         2 => time_limit: Millis,
     }
 
+    /// Sets the priority of queued jobs.
+    pub struct SetJobPriority {
+        1 => jobs: Vec<JobId>,
+        2 => priority: u32,
+    }
+
     /// Cancels jobs, all at once; ended jobs stay as they are.
     pub struct CancelJobs {
         1 => jobs: Vec<JobId>,

@@ -41,6 +41,7 @@ pub mod resources;
 pub mod restart;
 pub mod script_numbers;
 pub mod sessions;
+pub mod setup;
 pub mod shapes;
 pub mod site_size;
 pub mod sso;

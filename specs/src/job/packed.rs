@@ -392,6 +392,16 @@ impl PackedSpec {
         Self::from(&JobSpec { time_limit, ..spec })
     }
 
+    /// The same with another priority.
+    ///
+    /// # Panics
+    /// As [`Self::whole`].
+    #[must_use]
+    pub fn with_priority(&self, priority: u32) -> Self {
+        let spec = self.read().expect("what was admitted was packed from a spec");
+        Self::from(&JobSpec { priority, ..spec })
+    }
+
     /// The same at the smallest of its sizes, which is that of a queued job.
     #[must_use]
     pub fn at_min_size(&self) -> Self {

@@ -469,6 +469,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.files.as_ref().is_some_and(|files| files.from_checkpoint != 0),
         reset: |spec| spec.files.iter_mut().for_each(|files| files.from_checkpoint = 0),
     },
+    VersionedField {
+        name: "`spec.placement.exclude`",
+        since: ClusterVersion::V35,
+        kind: FieldKind::Required,
+        is_set: |spec| !spec.excluded_nodes.is_empty(),
+        reset: |spec| spec.excluded_nodes.clear(),
+    },
 ];
 
 impl JobSpec {

@@ -106,6 +106,7 @@ fn spec(
         tasks_per_node: number("spec.replicas.tasksPerNode", raw.replicas.tasks_per_node, 1)?,
         gpus_per_node: GpuCount(number("spec.resources.gpus.count", gpus.count, 1)?),
         gpu_classes: gpu_classes(gpus.model)?,
+        excluded_nodes: super::node_requirements::excluded_nodes(&raw.placement.exclude)?,
         array: number("spec.array.count", raw.array.count, 1)?,
         env: env(&raw.run)?,
         secrets: OrDefault(super::secrets::secrets(&raw.secrets)?),

@@ -111,8 +111,8 @@ const SECTIONS: &[Section] = &[
     Section {
         fields: ["sites", "exclusive"],
         hints: &[(
-            &["exclude", "excludes", "excluded"],
-            "a job cannot exclude places: name the allowed ones in `sites` or `attributes`",
+            &["excludes", "excluded", "excludenodes", "excludesites"],
+            "name nodes in `exclude`, or the allowed sites in `sites`",
         )],
     },
 ];

@@ -1,17 +1,43 @@
 //! Reads a job's requirements for its nodes beyond whole GPUs.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
 
 use super::error::{JobFileError, Path};
 use super::quantity::{parse_mib, size_hint};
 use super::raw::{RawHealth, RawSpec, RawTopology};
 use super::value::{not_one_of, number, shown, span};
 use crate::gpu::{BurnInTier, ProofNeed};
+use crate::id::NodeId;
+use crate::job::host_list::slurm::expand_hosts;
 use crate::job::{
-    CPU_MILLI_DEFAULT, CPU_MILLI_MAX, Colocation, MEMORY_MIB_DEFAULT, NodeRequirements,
-    TopologyLevel,
+    CPU_MILLI_DEFAULT, CPU_MILLI_MAX, Colocation, EXCLUDED_NODES_MAX, MEMORY_MIB_DEFAULT,
+    NodeRequirements, TopologyLevel,
 };
 use crate::unit::Millis;
+
+/// Expands lists such as `login,gpu[01-04]`.
+pub(super) fn excluded_nodes(lists: &[String]) -> Result<Vec<NodeId>, JobFileError> {
+    let mut nodes = BTreeSet::new();
+    for list in lists {
+        let path = Path::of("spec.placement.exclude");
+        for name in expand_hosts(list).map_err(|reason| JobFileError::new(path.clone(), reason))? {
+            let Ok(node) = NodeId::new(&name) else {
+                return Err(JobFileError::new(
+                    path,
+                    format!("`{}` is not a node name", shown(&name)),
+                ));
+            };
+            nodes.insert(node);
+        }
+        if nodes.len() > EXCLUDED_NODES_MAX {
+            return Err(JobFileError::new(path, format!("more than {EXCLUDED_NODES_MAX} nodes")));
+        }
+    }
+    Ok(nodes.into_iter().collect())
+}
 
 pub(super) fn needs(raw: &RawSpec) -> Result<NodeRequirements, JobFileError> {
     let placement = &raw.placement;

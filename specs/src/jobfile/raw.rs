@@ -438,6 +438,9 @@ pub struct RawPlacement {
     /// absent.
     #[serde(default)]
     pub attributes: BTreeMap<String, String>,
+    /// Nodes of its home on which it must not run, such as `gpu07` or `gpu[01-04]`; none if absent.
+    #[serde(default)]
+    pub exclude: Vec<String>,
     /// True if nothing else may run on its nodes; false if absent.
     pub exclusive: Option<bool>,
     /// `pack` (the default) takes the fullest nodes that will do, `spread` the emptiest.

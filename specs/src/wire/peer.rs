@@ -366,6 +366,8 @@ crate::message! {
         1 => nodes: Vec<NodeId>,
         /// The ranks whose nodes are not available, in ascending order.
         2 => missing: Vec<u32>,
+        /// The nodes that must not replace them. A host of an earlier release ignores this.
+        2000 => avoided: Vec<NodeId>,
     }
 
     /// The complete desired state of a home's loans at a host. A loan that is not listed must not

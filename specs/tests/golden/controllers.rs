@@ -94,6 +94,7 @@ fn controller_view() -> client::ControllerView {
 
 fn controller_status() -> client::ControllerStatus {
     client::ControllerStatus {
+        elections: 3,
         access: specs::codec::OrDefault(crate::golden::access::status()),
         id: ControllerId(2),
         site: "berlin".parse().unwrap(),

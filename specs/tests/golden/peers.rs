@@ -86,7 +86,7 @@ fn needy_demand() -> peer::Demand {
 }
 
 fn repair_demand() -> peer::RepairDemand {
-    peer::RepairDemand { nodes: vec![slot().node], missing: vec![0] }
+    peer::RepairDemand { nodes: vec![slot().node], missing: vec![0], avoided: vec![slot().node] }
 }
 
 fn elastic_demand() -> peer::ElasticDemand {

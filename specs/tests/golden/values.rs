@@ -107,6 +107,7 @@ pub(crate) fn map(name: &str, value: &str) -> BTreeMap<String, String> {
 pub(crate) fn spec() -> Arc<JobSpec> {
     Arc::new(JobSpec {
         legacy_name: LegacyJobName::new("llama-ft").unwrap(),
+        excluded_nodes: vec![node("n07")],
         class: JobClass::Simulation,
         priority: 60,
         nodes: 2,
@@ -592,7 +593,12 @@ pub(crate) fn site_why() -> client::SiteWhy {
 pub(crate) fn client_jobs() -> Vec<Sample> {
     vec![
         sample(&client::JobSubmit { request: request(), spec: spec() }),
-        sample(&client::JobSet { text: "train".to_owned(), time_limit: Millis(259_200_000) }),
+        sample(&client::JobSet {
+            text: "train".to_owned(),
+            time_limit: Millis(259_200_000),
+            keeps_time_limit: true,
+            priority: Some(70),
+        }),
         sample(&client::JobAttempt { job: job(), epoch: Epoch(2) }),
         sample(&client::JobRestart {
             from_checkpoint: 4,
@@ -651,9 +657,14 @@ pub(crate) fn client_jobs() -> Vec<Sample> {
     ]
 }
 
+fn claim_view() -> client::ClaimView {
+    client::ClaimView { job: Some(job()), reason: "backfill".to_owned(), ends_at: Timestamp(7) }
+}
+
 pub(crate) fn node_view() -> client::NodeView {
     client::NodeView {
         hidden_jobs: 0,
+        claims: vec![claim_view()],
         node: node("n03"),
         state: NodeState::Draining,
         incarnation: Incarnation(6),
@@ -904,6 +915,7 @@ pub(crate) fn client_nodes_and_sites() -> Vec<Sample> {
             guests: vec![isolation::guest_uid()],
         }),
         sample(&telling_node_view()),
+        sample(&claim_view()),
         sample(&client::NodeViews {
             revision: Revision(81),
             nodes: vec![node_view()],

@@ -94,6 +94,7 @@ fn failed_attempt(job: &Job) -> Option<&Attempt> {
     let spec = job.spec();
     let is_plain = spec.needs.fit_a_loan()
         && spec.reservation.is_none()
+        && spec.secrets.all.is_empty()
         && job.tries.as_ref().is_none_or(|tries| tries.avoided.is_empty());
     (matches!(cause, Some(Cause::Node | Cause::Lease | Cause::Gpu)) && !has_yielded && is_plain)
         .then_some(attempt)

@@ -29,6 +29,7 @@ mod job_calls;
 mod l1_recovery;
 mod l3_cancel;
 pub(crate) mod l5_repair;
+pub(crate) mod l6_no_vain_stop;
 pub(crate) mod launches;
 mod monotonic_counters;
 pub(crate) mod network_checks;

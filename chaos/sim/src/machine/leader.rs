@@ -1,7 +1,7 @@
 //! A leader's own activity: it polls its core, reports to peers, and reacts to changes at once.
 //! The immediate reaction is optional, because agents and peers also report periodically.
 
-use federation_core::Effect;
+use federation_core::{ClaimKind, Effect};
 use specs::id::{CallId, SiteId};
 use specs::unit::Millis;
 use specs::wire::agent::Wakeup;
@@ -12,7 +12,7 @@ use super::log::Ticket;
 use super::node::MISSES_MAX;
 use crate::invariant::access::rollback;
 use crate::invariant::files::checkpoints;
-use crate::invariant::{backfill, capacity_index, l5_repair, preemption};
+use crate::invariant::{backfill, capacity_index, l5_repair, l6_no_vain_stop, preemption};
 use crate::world::controller::Target;
 use crate::world::coverage::Mark;
 use crate::world::network::{self, MachineId, Packet};
@@ -39,14 +39,18 @@ impl World {
         let is_overloaded = self.is_overloaded();
         let check_every = self.knobs.check_every as u64;
         let state = self.state_at(at);
+        if periodic && self.is_true_leader(at) {
+            self.note_suspicions(at, &state);
+        }
         let Some(leadership) = &mut self.controller_mut(at).leadership else { return };
         if is_patient && !leadership.proposed.is_empty() {
             return;
         }
         // The plan starts from the previous plan's claims, after dropping those that are obsolete.
         let claims = preemption::claims(&leadership.leader);
-        let mut claimants = leadership.leader.recalling();
-        claimants.extend(claims.iter().map(|(job, _)| *job));
+        let preceding =
+            leadership.leader.all_claims().filter(|it| it.kind() != ClaimKind::Backfill);
+        let mut claimants: Vec<_> = preceding.map(|claim| claim.job).collect();
         if is_overloaded {
             leadership.leader.handle_overload(now);
         }
@@ -71,7 +75,11 @@ impl World {
         );
         let (beside, delays) =
             backfill::check(&leadership.leader, &claimants, &commands, &state, wall);
+        let known = &mut leadership.useless_claims;
+        let useless = l6_no_vain_stop::check_claims(&leadership.leader, &state, now, known);
         self.check_suspicions(at, now, &state, &commands);
+        self.violate_all(useless);
+        self.violate_all(l6_no_vain_stop::check_stops(&state, &commands));
         self.violate_all(found);
         self.violate_all(delays);
         self.violate_all(stolen);

@@ -149,7 +149,7 @@ impl World {
         let long_interval = self.knobs.long_interval;
         let applied = self.controller(at).applied;
         // In even terms the leader starts from a standby that has followed an older state.
-        let mut standby = Standby::default();
+        let mut standby = self.controller(at).standby.clone();
         if term.is_multiple_of(2) {
             standby.follow(self.sites[at.site].log.state(applied / 2));
             standby.follow(self.sites[at.site].log.state(applied));
@@ -175,6 +175,7 @@ impl World {
             checked: Revision(0),
             exchanges: BTreeMap::new(),
             quiet_nodes: QuietNodes::default(),
+            useless_claims: BTreeMap::new(),
         });
         controller.targets.clear();
         let generation = controller.generation;
@@ -185,6 +186,18 @@ impl World {
         self.schedule_in(lag, Event::Apply { at, generation });
         self.schedule_in(1, Event::Poll { at, generation, periodic: true });
         self.schedule_in(2, Event::AskPeers { at, generation });
+    }
+
+    /// Lets each running member note the suspicions that the leader has applied, on its own clock.
+    pub(crate) fn note_suspicions(&mut self, leader: CtlRef, state: &State) {
+        for ctl in 0..self.sites[leader.site].controllers.len() {
+            let member = CtlRef { site: leader.site, ctl };
+            let machine = self.machine_of(member);
+            if self.controller(member).is_up && !self.is_suspended(machine) {
+                let now = self.clock(machine);
+                self.controller_mut(member).standby.note_suspicions(now, state);
+            }
+        }
     }
 
     /// The controller learns that it is no longer the leader.
@@ -203,6 +216,7 @@ impl World {
         let controller = self.controller_mut(at);
         controller.forget_all();
         controller.is_up = false;
+        controller.standby = Standby::default();
         self.note(|world| format!("{} crashes", world.controller_name(at)));
     }
 

@@ -42,6 +42,10 @@ pub(crate) fn with_budget() -> AccountId {
     account(ACCOUNTS[0])
 }
 
+pub(crate) fn top_level() -> impl Iterator<Item = AccountId> {
+    [ACCOUNTS[0], ACCOUNTS[1], TENANT].into_iter().map(account)
+}
+
 /// Draws one of the accounts that jobs use.
 pub(crate) fn some(rng: &mut Rng) -> AccountId {
     let nth = rng.index(ACCOUNTS.len() + 1);

@@ -73,6 +73,7 @@ impl World {
         if version >= ClusterVersion::FEATURES && rng.chance(200) {
             driver_gangs::draw(rng, &mut spec);
         }
+        self.draw_secret(site, &mut spec);
         spec.require_features();
         self.note(|world| format!("{} is to get {spec:?}", world.sites[site].name));
         spec

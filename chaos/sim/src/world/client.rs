@@ -30,6 +30,8 @@ pub(crate) enum Operation {
     Costs,
     Reserve,
     Limit,
+    SetSecrets,
+    RemoveSecrets,
     Restart,
     RestartAttempt {
         job: JobId,

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use fabric_core::short_report::{ExpandedReport, LastExchange};
-use federation_core::{Leader, Reply, State};
+use federation_core::{Leader, Reply, Standby, State};
 use specs::id::{CallId, JobId, Revision, SiteId, StoreId};
 use specs::job::files::FolderId;
+use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
 use specs::wire::cached_copies::HostedCopies;
 use specs::wire::client::JobSubmit;
@@ -87,6 +88,8 @@ pub(crate) struct LeaderTerm {
     /// The last short report of each node, with its orders.
     pub(crate) exchanges: BTreeMap<MachineId, LastExchange>,
     pub(crate) quiet_nodes: QuietNodes,
+    /// Since when it has kept nodes for each job that waits for a person.
+    pub(crate) useless_claims: BTreeMap<JobId, Instant>,
 }
 
 #[derive(Debug, Clone)]
@@ -106,6 +109,8 @@ pub(crate) struct Controller {
     /// When the refused reports to each peer are repeated.
     pub(crate) retries: BTreeMap<SiteId, Vec<Time>>,
     pub(crate) applies: bool,
+    /// The suspicions that it has noted since its start.
+    pub(crate) standby: Standby,
 }
 
 impl Controller {
@@ -122,6 +127,7 @@ impl Controller {
             targets: BTreeMap::new(),
             retries: BTreeMap::new(),
             applies: false,
+            standby: Standby::default(),
         }
     }
 

@@ -242,6 +242,7 @@ async fn exchanges(app: &App) -> Vec<Finding> {
 fn group(app: &App, rows: &[ControllerRow], stale: Option<Stale>) -> Vec<Finding> {
     let mut findings = Findings::of("site");
     leader(&mut findings, rows, stale);
+    elections(&mut findings, rows);
     majority(&mut findings, rows);
     agreement(&mut findings, rows);
     backup(&mut findings, rows, app.env().clock.wall());
@@ -306,6 +307,19 @@ fn leader(findings: &mut Findings, rows: &[ControllerRow], stale: Option<Stale>)
             "check again in a moment; if it persists, check the network",
         );
     }
+}
+
+fn elections(findings: &mut Findings, rows: &[ControllerRow]) {
+    // A rolling restart of five controllers causes fewer.
+    const FREQUENT: u64 = 7;
+    let count = statuses(rows).map(|status| status.elections).max().unwrap_or(0);
+    let detail = format!("{count} in the last hour");
+    if count < FREQUENT {
+        return findings.ok("elections", detail);
+    }
+    let advice =
+        "each pauses scheduling; check the network, the disks and the load of the controllers";
+    findings.warn("elections", detail, advice);
 }
 
 fn voters(rows: &[ControllerRow]) -> usize {
@@ -610,6 +624,7 @@ mod tests {
             archive_full: false,
             disk: String::new(),
             backup_disk: String::new(),
+            elections: 1,
         });
         ControllerRow { view, status, lag: Some(0) }
     }
@@ -632,6 +647,14 @@ mod tests {
         assert_eq!(level_with([true, true, false]), Level::Warn);
         assert_eq!(level_with([true, false, false]), Level::Bad);
         assert_eq!(level(&[row(1, true)], "majority", majority), Level::Warn);
+    }
+
+    #[test]
+    fn frequent_elections_get_a_warning() {
+        let mut rows = [row(1, true), row(2, true)];
+        assert_eq!(level(&rows, "elections", elections), Level::Ok);
+        rows[1].status.iter_mut().for_each(|status| status.elections = 12);
+        assert_eq!(level(&rows, "elections", elections), Level::Warn);
     }
 
     #[test]

@@ -143,6 +143,9 @@ fn placement(spec: &JobSpec) -> String {
         rules.push(format!("stays at home{condition}"));
     }
     rules.extend(own_attributes(spec).iter().map(|(name, value)| format!("{name}={value}")));
+    if !spec.excluded_nodes.is_empty() {
+        rules.push(format!("not on {}", joined(&spec.excluded_nodes)));
+    }
     if needs.exclusive {
         rules.push("alone on its nodes".to_owned());
     }

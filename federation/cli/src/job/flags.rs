@@ -113,6 +113,9 @@ pub(crate) struct JobFlags {
     /// Run only at these sites
     #[arg(long, value_delimiter = ',')]
     site: Vec<String>,
+    /// Keep the job off these nodes of its site, such as `gpu07,gpu[10-12]`; may be repeated
+    #[arg(long, value_name = "NODES")]
+    exclude: Vec<String>,
     /// Run only at the site that the job is submitted to
     #[arg(long)]
     no_spill: bool,
@@ -320,6 +323,7 @@ impl JobFlags {
         if !self.site.is_empty() {
             spec.placement.sites = Some(self.site.clone());
         }
+        spec.placement.exclude.extend(self.exclude.iter().cloned());
         set(&mut spec.slurm.partition, self.partition.clone());
         if let Some(text) = &self.array {
             let array = parse_array(text)

@@ -1,6 +1,6 @@
 //! `federation job set`: changes queued or running jobs.
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use federation_client::display::span;
 use federation_client::documents::job::name;
 use federation_terminal::app::App;
@@ -8,16 +8,21 @@ use federation_terminal::error::Outcome;
 use federation_terminal::options::{FormatArgs, parse_span};
 use federation_terminal::output::note;
 use specs::unit::Millis;
+use specs::version::ClusterVersion;
 use specs::wire::client::{JobSet, JobState};
 use specs::wire::method::rpc;
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("changes").required(true).multiple(true))]
 pub(crate) struct SetArgs {
     /// A job name, number, id or id prefix
     job: String,
     /// Stop the job after this long, counted from its start: `90m`, `3d`, or `none`
-    #[arg(long, value_parser = parse_limit, value_name = "SPAN")]
-    time_limit: Millis,
+    #[arg(long, value_parser = parse_limit, value_name = "SPAN", group = "changes")]
+    time_limit: Option<Millis>,
+    /// The priority of a queued job, from 0 to 100 and within its account's limit
+    #[arg(long, value_name = "N", group = "changes")]
+    priority: Option<u32>,
     #[command(flatten)]
     format: FormatArgs,
 }
@@ -35,14 +40,26 @@ fn parse_limit(text: &str) -> Result<Millis, String> {
 
 pub(crate) async fn run(app: &App, args: SetArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let request = JobSet { text: args.job, time_limit: args.time_limit };
+    if args.priority.is_some() {
+        client.require_version(ClusterVersion::V35, "changing a priority").await?;
+    }
+    let request = JobSet {
+        text: args.job,
+        time_limit: args.time_limit.unwrap_or_default(),
+        keeps_time_limit: args.time_limit.is_none(),
+        priority: args.priority,
+    };
     let done = client.call(rpc::JobSet, &request).await?;
     client.close().await;
     app.output(args.format).list(&done.jobs, None)?;
-    note(&match args.time_limit {
-        Millis::ZERO => "the time limit is removed".to_owned(),
-        limit => format!("the time limit is {}, counted from the start", span(limit)),
-    });
+    if let Some(priority) = args.priority {
+        note(&format!("the priority is {priority}"));
+    }
+    match args.time_limit {
+        Some(Millis::ZERO) => note("the time limit is removed"),
+        Some(limit) => note(&format!("the time limit is {}, counted from the start", span(limit))),
+        None => {}
+    }
     for job in done.jobs.iter().filter(|job| job.state == JobState::Stopping) {
         note(&format!("{} is already being stopped, and this does not cancel the stop", name(job)));
     }

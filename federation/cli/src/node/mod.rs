@@ -17,7 +17,7 @@ mod rename;
 pub(crate) mod wait;
 
 use clap::Subcommand;
-use federation_client::display::{self, heard, joined};
+use federation_client::display::{heard, joined, moment};
 use federation_client::documents::capacity::{cpus, memory};
 use federation_client::documents::node::{failure_rows, state_text};
 use federation_client::{Stale, pages};
@@ -30,7 +30,7 @@ use specs::id::{NodeId, Revision};
 use specs::site::SiteSettings;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{
-    NO_DEADLINE, NodeDrain, NodeRemove, NodeRemoved, NodeState, NodeView, NodeViews,
+    ClaimView, NO_DEADLINE, NodeDrain, NodeRemove, NodeRemoved, NodeState, NodeView, NodeViews,
 };
 use specs::wire::method::rpc;
 use specs::wire::node::NodeReboot;
@@ -128,6 +128,7 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
             ("Reserved", joined(&view.reservations)),
         ];
         rows.extend(view.requested_by.iter().map(|engine| ("Requested by", engine.to_string())));
+        rows.extend(view.claims.iter().map(|claim| ("Claimed", claim_text(claim))));
         if view.pending_files > 0 {
             rows.push(("Attempts with unsent files", view.pending_files.to_string()));
         }
@@ -140,12 +141,21 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
     })
 }
 
+fn claim_text(claim: &ClaimView) -> String {
+    let owner = claim.job.map_or_else(|| "another job".to_owned(), |job| job.to_string());
+    let end = match claim.ends_at {
+        Timestamp::ZERO => "the job starts".to_owned(),
+        ends_at => moment(ends_at),
+    };
+    format!("for {owner} ({}), until {end}", claim.reason)
+}
+
 fn drain_text(view: &NodeView) -> String {
     let drained = if view.drained.is_empty() { "true" } else { &view.drained };
     match view.evicts_at {
         _ if !view.draining => "false".into(),
         Timestamp(0) => drained.into(),
-        at => format!("{drained}; jobs have to leave by {}", display::moment(at)),
+        at => format!("{drained}; jobs have to leave by {}", moment(at)),
     }
 }
 

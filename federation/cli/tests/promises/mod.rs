@@ -17,6 +17,7 @@
 mod access;
 mod alerts;
 mod bad_input;
+mod claims;
 mod classes;
 mod controller_failures;
 mod controller_operations;

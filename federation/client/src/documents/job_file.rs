@@ -303,6 +303,7 @@ fn placement(spec: &JobSpec) -> Value {
         "dataResidency": display::texts(&placement.residency),
         "spill": (!placement.spill && !spec.spills_with_secrets()).then_some(false),
         "attributes": own_attributes(spec),
+        "exclude": display::texts(&spec.excluded_nodes),
         "exclusive": needs.exclusive.then_some(true),
         "fill": needs.spread.then_some("spread"),
         "topology": {

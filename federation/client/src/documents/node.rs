@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use specs::unit::Timestamp;
-use specs::wire::client::{NodeIsolationView, NodeState, NodeView};
+use specs::wire::client::{ClaimView, NodeIsolationView, NodeState, NodeView};
 use specs::wire::engine::{EngineDescription, EngineView, ExcludedMachine};
 use specs::wire::failure::NodeFailure;
 use specs::wire::image::ContainerSupport;
@@ -109,6 +109,8 @@ document! {
         deadline: Option<u64> = moment_ms(view.evicts_at),
         /// The current and future reservations that include it.
         reservations: Vec<String> = texts(&view.reservations),
+        /// The jobs for which the scheduler keeps it, the first one first.
+        claims: Vec<ClaimDocument> = each(&view.claims),
         /// Null for a node in service.
         outage: Option<OutageDocument> = view.outage.as_ref().map(Into::into),
         /// Null unless a reboot is requested.
@@ -131,6 +133,18 @@ document! {
         engine: Option<EngineDocument> = view.engine.as_ref().map(Into::into),
         /// The engine that has requested it; null unless the node is temporary.
         requested_by: Option<String> = view.requested_by.as_ref().map(ToString::to_string),
+    }
+}
+
+document! {
+    /// The scheduler keeps a node, or a part of it, for a job.
+    pub struct ClaimDocument(claim: &ClaimView) {
+        /// Null if the caller may not see it.
+        job: Option<String> = claim.job.as_ref().map(ToString::to_string),
+        /// `repair`, `preemption`, `recall`, `call-back` or `backfill`.
+        reason: String = claim.reason.clone(),
+        /// In milliseconds since 1970; null if the claim lasts until its job starts.
+        ends_at_ms: Option<u64> = moment_ms(claim.ends_at),
     }
 }
 

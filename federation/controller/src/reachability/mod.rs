@@ -11,6 +11,7 @@ pub(crate) mod call_rates;
 pub(crate) mod connections;
 pub(crate) mod controller_calls;
 pub(crate) mod departures;
+pub(crate) mod elections;
 pub(crate) mod peer_calls;
 pub(crate) mod peer_link_faults;
 pub(crate) mod peer_reports;

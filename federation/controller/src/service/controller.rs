@@ -94,6 +94,7 @@ pub(crate) fn status(shared: &Shared) -> ControllerStatus {
         disk: disk_name(&shared.local.dir),
         backup_disk: shared.backups.last().disk,
         access: OrDefault(access_status(shared, &state)),
+        elections: shared.elections.in_last_hour(shared.env.clock.now()),
     }
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use federation_core::{
-    CancelJob, CancelJobs, Command, Job, Outlines, Principal, Redaction, SetTimeLimit, State,
-    check_filter, count_states, is_purged, job_state, keep_old_limits, last_failure, matches,
-    queue_why, why,
+    CancelJob, CancelJobs, Command, Job, Outlines, Principal, Redaction, SetJobPriority,
+    SetTimeLimit, State, check_filter, count_states, is_purged, job_state, keep_old_limits,
+    last_failure, matches, queue_why, why,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
-use specs::job::{JobSpec, TIME_LIMIT_MAX};
+use specs::job::{JobSpec, PRIORITY_MAX, TIME_LIMIT_MAX};
 use specs::site::PeeringStage;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
@@ -83,8 +83,8 @@ fn cancelled(
     }
 }
 
-/// Changes the time limit of jobs that have not ended. The answer names the agents and sites that
-/// are too old to apply it.
+/// Changes the time limit of jobs that have not ended, and the priority of queued ones. The answer
+/// names the agents and sites that are too old to apply a limit.
 pub(crate) async fn set(
     shared: &Arc<Shared>,
     request: &ClientRequest,
@@ -99,16 +99,44 @@ pub(crate) async fn set(
     if jobs.is_empty() {
         return Err(Fault::new(FaultCode::Conflict, format!("`{}` has ended", args.text)));
     }
-    let command = SetTimeLimit { jobs: jobs.clone(), time_limit: args.time_limit };
-    audited::propose(shared, request, Command::SetTimeLimit(command)).await?;
+    let mut remarks = Vec::new();
+    if let Some(priority) = args.priority {
+        remarks.extend(set_priority(shared, request, &state, &jobs, priority).await?);
+    }
+    if !args.keeps_time_limit {
+        let command = SetTimeLimit { jobs: jobs.clone(), time_limit: args.time_limit };
+        audited::propose(shared, request, Command::SetTimeLimit(command)).await?;
+        remarks.extend(old_limit_remarks(shared, &shared.group.state(), &jobs)?);
+    }
     let state = shared.group.state();
-    let remarks = old_limit_remarks(shared, &state, &jobs)?;
     let mut outlines = Outlines::default();
     let views = jobs.iter().filter_map(|id| state.jobs.get(id));
     let principal = request.principal()?;
     let views = views.map(|job| listing::view(shared, principal, &state, job, outlines.of(job)));
     let budget = PageBudget::new(&Page::default(), 0);
     Ok(JobsSet { jobs: fill(budget, views.map(|it| (Page::default(), it))).items, remarks })
+}
+
+/// Returns a remark if some of the jobs are not queued.
+async fn set_priority(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+    state: &State,
+    jobs: &[JobId],
+    priority: u32,
+) -> Result<Option<String>, Fault> {
+    state.version.require(ClusterVersion::V35, "changing a priority")?;
+    if priority > PRIORITY_MAX {
+        let message = format!("a priority is at most {PRIORITY_MAX}");
+        return Err(Fault::new(FaultCode::InvalidArgument, message));
+    }
+    let command = SetJobPriority { jobs: jobs.to_vec(), priority };
+    audited::propose(shared, request, Command::SetJobPriority(command)).await?;
+    let after = shared.group.state();
+    let known = jobs.iter().filter_map(|id| after.jobs.get(id));
+    let unchanged = known.filter(|job| job.spec.priority() != priority).count();
+    Ok((unchanged > 0)
+        .then(|| format!("the priority of placed jobs stays: {unchanged} of {}", jobs.len())))
 }
 
 pub(super) fn check_time_limit(time_limit: Millis) -> Result<(), Fault> {

@@ -8,9 +8,9 @@ use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, CostPreview, PackedSpec, Principal, Reply,
     ResolvedDependency, State, account_remark, check_buckets, check_cpu_quota, check_data,
-    check_hard_budget, cost_preview, cpu_remark, data_remark, fit_to_site, if_submitted, never,
-    notify_remark, over_quota_remark, resolve_mounts, script_remark, sign_in_warning,
-    with_account_secrets, with_priority,
+    check_hard_budget, cost_preview, cpu_remark, data_remark, exclusion_remark, fit_to_site,
+    if_submitted, never, notify_remark, over_quota_remark, resolve_mounts, script_remark,
+    sign_in_warning, with_account_secrets, with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -100,7 +100,9 @@ pub(crate) async fn submit(
     let of_user = sign_in_warning(&state, &request.principal()?.user, shared.env.clock.wall());
     let of_notify =
         notify_remark(&state, &request.principal()?.user, &args.spec).unwrap_or_default();
-    let remarks = [remark, of_script, of_data, of_quota, of_user.unwrap_or_default(), of_notify];
+    let of_nodes = exclusion_remark(&state, &args.spec).unwrap_or_default();
+    let of_user = of_user.unwrap_or_default();
+    let remarks = [remark, of_script, of_data, of_quota, of_user, of_notify, of_nodes];
     let outcome = admit(shared, request, state, vec![args]).await.pop();
     let mut submitted = outcome.unwrap_or_else(lost)?;
     submitted.remark = joined_remarks(remarks.into_iter().chain([submitted.remark]));

@@ -76,7 +76,12 @@ async fn show(client: &Connection, text: &str) -> Result<JobViews, Fault> {
 /// The requests that name a job by a text. The one that cancels it is the last.
 fn probes_by_text(text: &str) -> Vec<Probe> {
     let selector = JobSelector { text: text.to_owned() }.encode();
-    let limit = JobSet { text: text.to_owned(), time_limit: Millis(60_000) };
+    let limit = JobSet {
+        text: text.to_owned(),
+        time_limit: Millis(60_000),
+        keeps_time_limit: false,
+        priority: Some(7),
+    };
     let dependent = submission("next", job("next", &format!("after: \"{text}\"")));
     vec![
         Probe { method: Method::JobShow, body: lookup(text, false).encode() },

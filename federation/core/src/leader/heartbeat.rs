@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 
 use federation_state::state::Node;
 use federation_state::state::table::Table;
-use specs::id::{HeartbeatSeq, Incarnation, NodeId, Revision};
-use specs::unit::{Instant, Millis};
+use specs::id::{HeartbeatSeq, Incarnation, NodeId};
+use specs::unit::Instant;
 
 /// Most questions that are remembered until their answers are acknowledged.
 const QUESTIONS_MAX: usize = 32;
@@ -33,8 +33,6 @@ pub(crate) struct HeartbeatTracker {
     heard: Option<Instant>,
     /// The sender was not expected to report before this.
     expected_from: Instant,
-    /// The current suspicion, and when this leader first saw it in the state.
-    suspected: Option<(Revision, Instant)>,
 }
 
 impl HeartbeatTracker {
@@ -96,22 +94,10 @@ impl HeartbeatTracker {
     pub(crate) fn last_question_at(&self) -> Option<Instant> {
         self.questions.values().map(|arrival| arrival.last).max().max(self.heard)
     }
-
-    /// How long this leader has seen the suspicion in the state. The first call for each suspicion
-    /// starts the timer.
-    pub(crate) fn suspected_for(&mut self, now: Instant, suspicion: Revision) -> Millis {
-        match self.suspected {
-            Some((known, since)) if known == suspicion => now.since(since),
-            _ => {
-                self.suspected = Some((suspicion, now));
-                Millis::ZERO
-            }
-        }
-    }
 }
 
-/// An index of the registered nodes that finds the silent and the suspected ones. The cost of a
-/// check is proportional to the nodes that changed, are silent or suspected, or are due.
+/// An index of the registered nodes that finds the silent ones. The cost of a check is proportional to
+/// the nodes that changed, are silent, or are due.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NodeLiveness {
     /// The nodes as of the last update.
@@ -121,10 +107,9 @@ pub(crate) struct NodeLiveness {
     due: BTreeMap<NodeId, Instant>,
     /// The same entries, the earliest first.
     by_time: BTreeSet<(Instant, NodeId)>,
-    suspected: BTreeMap<NodeId, Revision>,
 }
 
-specs::collections!(NodeLiveness: due, by_time, suspected);
+specs::collections!(NodeLiveness: due, by_time);
 
 impl NodeLiveness {
     /// Applies the changes since the last call. Returns the nodes that left the site. Silence
@@ -137,10 +122,6 @@ impl NodeLiveness {
                 gone.push(id.clone());
             }
             let node = self.seen.get(&id).filter(|node| node.incarnation != Incarnation(0));
-            match node.and_then(|node| node.suspicion) {
-                Some(suspicion) => self.suspected.insert(id.clone(), suspicion),
-                None => self.suspected.remove(&id),
-            };
             match (node.is_some(), self.due.contains_key(&id)) {
                 (true, false) => self.set(id, reign),
                 (false, true) => self.forget(&id),
@@ -188,11 +169,6 @@ impl NodeLiveness {
         silent
     }
 
-    /// The suspected nodes, in the order of their names.
-    pub(crate) fn suspected(&self) -> impl Iterator<Item = (&NodeId, Revision)> {
-        self.suspected.iter().map(|(id, suspicion)| (id, *suspicion))
-    }
-
     /// Entries that do not follow from the nodes. Linear in the nodes: for tests and for
     /// simulation.
     pub(crate) fn violations(
@@ -205,10 +181,6 @@ impl NodeLiveness {
         let mut found = Vec::new();
         if !registered(nodes).map(|node| &node.id).eq(self.due.keys()) {
             found.push("others are listened for than there are".into());
-        }
-        let suspected = registered(nodes).filter_map(|node| Some((&node.id, node.suspicion?)));
-        if !suspected.eq(self.suspected()) {
-            found.push("others are taken for suspected than are".into());
         }
         if self.due.len() != self.by_time.len()
             || !self.due.iter().all(|(id, time)| self.by_time.contains(&(*time, id.clone())))

@@ -8,7 +8,7 @@ use federation_state::state::State;
 use specs::id::{GpuClass, Incarnation};
 use specs::job::JobSpec;
 use specs::signals::FreeNodes;
-use specs::unit::Timestamp;
+use specs::unit::{Instant, Timestamp};
 use specs::wire::peer::ClassCapacity;
 
 use super::placement::capacity::Capacity;
@@ -19,16 +19,23 @@ use super::placement::shapes::ShapeSearch;
 use super::placement::sites::Sites;
 use super::queue::job_groups::JobGroups;
 use super::queue::lease_ends::LeaseEnds;
+use super::suspicions::SuspicionTimes;
 
 /// The indexes that are expensive to rebuild. A follower maintains them, so that it can plan as
-/// soon as it leads, however long the queue is.
+/// soon as it leads, however long the queue is. It also keeps the times of suspicions.
 #[derive(Debug, Clone, Default)]
 pub struct Standby {
     groups: JobGroups,
     capacity: Capacity,
+    pub(super) suspicions: SuspicionTimes,
 }
 
 impl Standby {
+    /// Notes the state's new suspicions. Call it only while this controller hears a leader.
+    pub fn note_suspicions(&mut self, now: Instant, state: &State) {
+        self.suspicions.follow(now, state);
+    }
+
     /// Applies the changes since the last call; of the queue, only a bounded part.
     pub fn follow(&mut self, state: &State) {
         self.capacity.follow(state);
@@ -61,8 +68,8 @@ impl Indexes {
         self.capacity = standby.capacity;
     }
 
-    pub(crate) fn into_standby(self) -> Standby {
-        Standby { groups: self.groups, capacity: self.capacity }
+    pub(crate) fn into_standby(self, suspicions: SuspicionTimes) -> Standby {
+        Standby { groups: self.groups, capacity: self.capacity, suspicions }
     }
 
     /// Updates the indexes that a plan reads. Returns false if a part of the queue is left for the
@@ -157,7 +164,8 @@ impl Indexes {
     /// None while an enrolled node has not registered, because that node may fit the job.
     pub(crate) fn unmet_rule(&mut self, state: &State, spec: &JobSpec) -> Option<UnmetRule> {
         let needs_locality = spec.needs.together.as_ref().is_some_and(|it| it.required);
-        let is_plain = !needs_locality && spec.needs.proof.is_none();
+        let is_plain =
+            !needs_locality && spec.needs.proof.is_none() && spec.excluded_nodes.is_empty();
         let capacity = self.capacity_for(state, spec);
         if is_plain && capacity.could_hold(spec) {
             return None;

@@ -45,6 +45,7 @@ use super::clock::LeaderClock;
 use super::heartbeat::NodeLiveness;
 use super::metering::readings::LatestReadings;
 use super::outliers::watch::OutlierWatch;
+use super::suspicions::SuspicionTimes;
 use burn_in_permits::PendingBurnIns;
 use checkpoints::CheckpointTimes;
 use drain_deadlines::DrainDeadlines;
@@ -377,6 +378,7 @@ impl Nodes {
         &mut self,
         clock: LeaderClock,
         state: &State,
+        suspicions: &SuspicionTimes,
         commands: &mut Vec<Command>,
         alarms: &mut Vec<Alarm>,
     ) {
@@ -393,9 +395,10 @@ impl Nodes {
         commands.extend(self.suspicions(clock, state, &silent));
         commands.extend(node_failures::review::due(state, at));
         let mut reclaims = Vec::new();
-        for (node, suspicion) in self.liveness.suspected() {
+        for (node, known) in suspicions.nodes() {
             commands.extend(self.readings.flush(state, node, at));
-            let suspected_for = self.tracked.entry(node).heartbeat.suspected_for(now, suspicion);
+            let suspicion = known.revision;
+            let suspected_for = known.age(clock, state);
             reclaims.extend(reclaim::due(state, node, suspicion, suspected_for, at));
             let is_expired = suspected_for >= terms.release_node_after();
             if is_expired && burn_in_permits::has_permits(state, node) {

@@ -43,7 +43,8 @@ use super::nodes::Nodes;
 use super::placement::file_locations::FileLocations;
 use super::placement::prefetches::Prefetches;
 use super::placement::sites::Sites;
-use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::claims::Claims;
+use crate::leader::suspicions::SuspicionTimes;
 use departure::DepartureTimers;
 use homes::{HandledOrders, TrackedHome};
 use hosts::TrackedHost;
@@ -107,7 +108,7 @@ impl Peers {
         &mut self,
         clock: LeaderClock,
         state: &State,
-        claims: &[RepairClaim],
+        claims: &Claims,
         prefetches: &Prefetches,
         commands: &mut Vec<Command>,
     ) {
@@ -247,6 +248,7 @@ impl Peers {
         &mut self,
         clock: LeaderClock,
         state: &State,
+        suspicions: &SuspicionTimes,
         should_pin_revision: impl Fn(&SiteId) -> bool,
         commands: &mut Vec<Command>,
     ) {
@@ -268,7 +270,8 @@ impl Peers {
                 let unsent = self.unsent_loans.withdraw(state, peer, at);
                 commands.extend(unsent.map(Command::WithdrawLoans));
             }
-            let is_expired = host.suspected_for(now, suspicion) >= terms.release_peer_after();
+            let age = suspicions.of_peer(&peer.site).map(|it| it.age(clock, state));
+            let is_expired = age.is_some_and(|age| age >= terms.release_peer_after());
             let mut loans = state.loans_to(&peer.site);
             if is_expired && loans.any(|(job, _)| job.spec().on_partition == OnPartition::Restart) {
                 let reclaim = ReclaimLoans { peer: peer.site.clone(), suspicion, at };
@@ -281,7 +284,7 @@ impl Peers {
         &mut self,
         now: Instant,
         state: &State,
-        claims: &[RepairClaim],
+        claims: &Claims,
         prefetches: &Prefetches,
         commands: &mut Vec<Command>,
     ) {
@@ -362,8 +365,8 @@ impl Peers {
 }
 
 /// True if a repair needs a node of the grant.
-fn is_claimed(claims: &[RepairClaim], key: &BorrowedGrantKey, grant: &BorrowedGrant) -> bool {
-    let mut at_host = claims.iter().filter(|claim| claim.peer.as_ref() == Some(&key.host));
+fn is_claimed(claims: &Claims, key: &BorrowedGrantKey, grant: &BorrowedGrant) -> bool {
+    let mut at_host = claims.repairs().filter(|claim| claim.peer.as_ref() == Some(&key.host));
     !grant.recalled
         && at_host.any(|claim| grant.slots.iter().any(|slot| claim.held.contains(&slot.node)))
 }

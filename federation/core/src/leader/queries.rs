@@ -31,9 +31,8 @@ use super::placement::feasibility::UnmetRule;
 use super::placement::shapes::ShapeOption;
 use super::placement::sites::cost::aged;
 use super::placement::sites::{PeerStatus, Sites};
-use super::queue::backfill::Backfill;
 use super::{ComparedCounts, Leader};
-use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::claims::{Claim, ClaimKind, Claims};
 
 /// Nodes and their GPUs.
 impl Leader {
@@ -268,11 +267,11 @@ impl Leader {
         self.indexes.is_behind()
     }
 
-    /// The job for which nodes are held, the nodes, and the job's forecast start.
+    /// The first backfill claim of a job with GPUs: the job, the nodes, and the forecast start.
     #[must_use]
     pub fn kept(&self) -> Option<(JobId, &[NodeId], Option<Timestamp>)> {
-        let hold = self.scheduler.backfill().hold()?;
-        Some((hold.job, hold.nodes.as_slice(), hold.starts_at))
+        let claim = self.claim_list().on_whole_nodes().find(|claim| claim.is_backfill())?;
+        Some((claim.job, claim.nodes.as_slice(), claim.ends_at))
     }
 
     /// True if the last plan has found GPUs for the job, but their nodes still fetch its inputs.
@@ -281,32 +280,33 @@ impl Leader {
         self.prefetches().is_waiting(job)
     }
 
+    /// All claims in their order, as of the last round.
+    pub fn all_claims(&self) -> impl Iterator<Item = &Claim> {
+        self.claim_list().iter()
+    }
+
     /// The jobs for which guests are being recalled.
     #[must_use]
     pub fn recalling(&self) -> Vec<JobId> {
-        self.scheduler.recalling()
+        self.claim_list().of_kind(ClaimKind::Recall).map(|claim| claim.job).collect()
     }
 
     /// The jobs for which others are being preempted, with their nodes, in queue order.
     pub fn claims(&self) -> impl Iterator<Item = (JobId, &[NodeId])> {
-        self.scheduler.preemptions().iter().map(|claim| (claim.job, claim.nodes.as_slice()))
+        self.claim_list().of_kind(ClaimKind::Preemption).map(|it| (it.job, it.nodes.as_slice()))
     }
 
     /// The jobs that keep their nodes after a failure.
     pub fn repairing(&self) -> impl Iterator<Item = JobId> {
-        self.scheduler.repairs().iter().map(|claim| claim.job)
+        self.claim_list().repairs().map(|claim| claim.job)
     }
 
-    pub(crate) fn repair_of(&self, job: JobId) -> Option<&RepairClaim> {
-        self.scheduler.repairs().iter().find(|claim| claim.job == job)
+    pub(crate) fn claim_list(&self) -> &Claims {
+        self.scheduler.claims()
     }
 
     pub(crate) fn engines(&self) -> &super::engines::Engines {
         &self.scheduler.engines
-    }
-
-    pub(crate) fn backfill_for(&self, job: &Job) -> &Backfill {
-        self.scheduler.backfill_for(job)
     }
 
     /// Since when the job has been waiting, as far as this leader knows.

@@ -40,14 +40,15 @@ use super::placement::dry_run::DryRun;
 use super::placement::lend;
 use super::placement::pending_jobs::{LOOKED_AT_MAX, PendingJobs};
 use super::placement::plan::large_inputs::InputRules;
-use super::placement::plan::{Plan, plan};
+use super::placement::plan::{Plan, is_due, plan};
 use super::placement::prefetches::Prefetches;
 use super::placement::sites::Sites;
-use super::queue::backfill::{Backfill, BarredNodes};
+use super::placement::start_check::{StartCheck, StartObstacle};
+use super::queue::backfill::{Backfill, BackfillInputs};
+use super::queue::claims::{Claim, ClaimKind, Claims};
 use super::queue::fair_share::FairShareInputs;
 use super::queue::held_networks;
-use super::queue::held_nodes::{PendingPreemption, RepairClaim};
-use super::queue::preemption::{PlanResult, PreemptionPlanner};
+use super::queue::preemption::{self, PlanResult, PreemptionPlanner};
 use crate::leader::placement::file_locations::FileLocations;
 use call_backs::CallBackPlanner;
 use home_shares::HomeShares;
@@ -66,9 +67,8 @@ pub(crate) struct Scheduler {
     /// The jobs at the head of the queue.
     pending_jobs: PendingJobs,
     unplaced: UnplacedJobs,
+    claims: Claims,
     backfill: Backfill,
-    /// The same among jobs without GPUs.
-    cpu_backfill: Backfill,
     preemption: PreemptionPlanner,
     call_backs: CallBackPlanner,
     own_job_reclaimer: OwnJobReclaimer,
@@ -87,14 +87,13 @@ pub(crate) struct Scheduler {
 }
 
 specs::collections! {
-    Scheduler: pending_jobs, unplaced, preemption, call_backs, own_job_reclaimer, home_reclaimer,
+    Scheduler: pending_jobs, unplaced, claims, preemption, call_backs, own_job_reclaimer, home_reclaimer,
     home_shares, loan_growth, engines, repairs, home_growth, prefetches
 }
 
 impl Scheduler {
     pub(crate) fn set_patience(&mut self, patience: Millis) {
         self.backfill.patience = patience;
-        self.cpu_backfill.patience = patience;
     }
 
     /// A scheduler with the same settings and no memory.
@@ -109,20 +108,7 @@ impl Scheduler {
         self.last_plan = None;
     }
 
-    /// Runs one round, unless the last plan is still current. Each step builds on the one before:
-    ///
-    /// 1. The indexes are updated to the state, and failing jobs claim their nodes.
-    /// 2. One pass over the queue places each job here or at a peer, or leaves it waiting.
-    /// 3. For the waiting jobs, guests are recalled, granted GPUs are reclaimed, jobs are preempted
-    ///    and GPUs are tested. Elastic jobs grow onto the nodes that none of them waits for.
-    /// 4. Jobs are called back from peers.
-    /// 5. GPUs that no job of this site waits for are lent.
-    /// 6. Engines are asked for nodes, first for the waiting jobs and then for those of peers.
-    /// 7. Nodes are held for the first waiting job. The next plan respects that hold.
-    ///
-    /// While the last complete round has a backlog, a round ends after step 2, and skips the jobs
-    /// that equal one that did not fit. Many equal jobs then add nothing to the cost of a start.
-    /// So does a round in which jobs that wait for their inputs leave their GPUs to others.
+    /// Runs one round, unless the last plan is still current. Each step builds on the one before.
     pub(crate) fn poll(
         &mut self,
         clock: LeaderClock,
@@ -133,39 +119,23 @@ impl Scheduler {
         commands: &mut Vec<Command>,
     ) {
         let LeaderClock { now, at, .. } = clock;
-        if self.last_plan.as_mut().is_some_and(|last| last.is_current(now, state, indexes.groups()))
-        {
+        let last_plan = self.last_plan.as_mut();
+        if last_plan.is_some_and(|last| last.is_current(now, state, indexes.groups())) {
             return;
         }
+        // 1. Update the indexes and the engines' nodes to the state.
         if !indexes.follow(state, at) {
             return;
         }
-        // First, so that a job prefers the nodes that exist for it.
         let reviewed = self.engines.review(clock, state, nodes, peers, commands);
-        self.preemption.review(at, state);
-        let loans = repairs::ending_loans(state, peers, self.loan_growth.growing(state));
-        self.repairs.review(clock, state, &loans, &self.files, self.preemption.claims());
-        self.call_backs.review(now, at, state);
         self.prefetches.review(now, state);
-        let barred = BarredNodes {
-            jobs: &self.pending_jobs,
-            claims: self.preemption.claims(),
-            set_aside: &self.call_backs.set_aside,
-        };
-        self.backfill.review(now, at, state, &barred);
-        self.cpu_backfill.review(now, at, state, &barred);
 
+        // 2. End the claims that are of no use, and add those of failing and of waiting jobs.
+        self.review_claims(clock, state, indexes, peers);
         let inputs = self.fair_share_inputs(clock, state, indexes, peers);
-        let yielding = self.poll_yielding(now, state);
-        let backlog = self.last_plan.as_mut().filter(|last| last.has_backlog(now));
-        if backlog.is_some() || yielding.is_some() {
-            backlog.into_iter().for_each(|last| last.follow(state));
-            let inputs = FairShareInputs { skips_equal_jobs: true, ..inputs };
-            let sites = peers.sites(clock, state, &self.files);
-            let rules = InputRules { prefetches: &self.prefetches, yielding: yielding.as_ref() };
-            let for_plan = &mut indexes.for_plan(state);
-            let mut plan = plan(state, &inputs, for_plan, &mut self.pending_jobs, &sites, rules);
-            commands.extend(self.assign(at, &mut plan, peers));
+
+        // 3. Place each job here or at a peer, or leave it waiting.
+        if self.place_only(clock, state, &inputs, indexes, peers, commands) {
             return;
         }
         let mut for_plan = indexes.for_plan(state);
@@ -177,26 +147,28 @@ impl Scheduler {
         self.pending_jobs.sweep(state);
         self.unplaced.record(now, state, &plan, &self.pending_jobs);
         self.record_prefetches(state, &inputs, &plan);
+        self.record_set_aside(&mut plan);
 
+        // 4. Make room for the waiting jobs, and let elastic jobs grow onto the remaining nodes.
         let unblocking = self.unblock(state, &inputs, &plan, nodes, &sites, &mut capacity);
         commands.extend(self.assign(at, &mut plan, peers));
         commands.extend(unblocking);
 
-        let claims = self.preemption.claims();
-        let call_backs = self.call_backs.propose(state, &inputs, claims, &mut capacity);
+        // 5. Call jobs back from peers onto the GPUs that are still free.
+        let call_backs = self.call_backs.propose(state, &inputs, &mut self.claims, &mut capacity);
         commands.extend(call_backs.map(Command::CallBackJobs));
 
+        // 6. Lend the GPUs that no job of this site waits for.
         let unmet = self.lend(clock, state, &inputs, peers, &mut capacity, commands);
         drop(capacity);
 
+        // 7. Give waiting scripts better shapes, and ask engines for nodes.
         let sites = peers.sites(clock, state, &self.files);
         commands.extend(self.review_shapes(now, state, &plan, &sites, indexes).into_commands());
-
         if plan.has_engines {
             let waiting = &self.pending_jobs.requests(state, &plan.waiting_for_engines);
             commands.extend(self.engines.refuse(clock, state, waiting, &sites, indexes));
-            let claims = self.preemption.claims().iter().chain(self.recalls.claims());
-            let claiming = &claims.map(|claim| claim.job).collect::<Vec<_>>();
+            let claiming = &self.claims.clearing().map(|claim| claim.job).collect::<Vec<_>>();
             let capacity = indexes.capacity();
             let checkpoints = nodes.checkpoints();
             let unmet = &unmet;
@@ -205,34 +177,78 @@ impl Scheduler {
             commands.extend(self.engines.request(&round, reviewed));
         }
 
-        self.record_waiting(state, &inputs, indexes, plan);
+        // 8. Pick the waiting jobs that may claim nodes in the next round.
+        self.record_waiting(now, state, indexes, plan);
     }
 
-    /// Picks the jobs that may hold nodes next.
-    fn record_waiting(
+    fn review_claims(
         &mut self,
+        clock: LeaderClock,
+        state: &State,
+        indexes: &Indexes,
+        peers: &Peers,
+    ) {
+        let LeaderClock { now, at, .. } = clock;
+        let check = StartCheck { state, files: &self.files, at };
+        self.call_backs.review(now, at, state, &mut self.claims);
+        self.claims.retain(|claim| is_useful(check, claim));
+        let loans = repairs::ending_loans(state, peers, self.loan_growth.growing(state));
+        self.repairs.review(clock, check, &loans, &mut self.claims);
+        let inputs =
+            BackfillInputs { state, capacity: indexes.capacity(), jobs: &self.pending_jobs };
+        self.backfill.review(now, at, inputs, &mut self.claims);
+        // A choice that has taken several polls may be outdated.
+        self.claims.retain(|claim| !claim.is_backfill() || is_useful(check, claim));
+    }
+
+    /// While the last complete round has a backlog, a round only places jobs, and skips those that
+    /// equal one that did not fit. Many equal jobs then add nothing to the cost of a start. So does
+    /// a round in which jobs that wait for their inputs leave their GPUs to others. Returns false
+    /// if a complete round is due.
+    fn place_only(
+        &mut self,
+        clock: LeaderClock,
         state: &State,
         inputs: &FairShareInputs,
-        indexes: &Indexes,
-        mut plan: Plan,
-    ) {
-        plan.add_prefetching_to_waiting();
-        let Plan { waiting, waiting_cpu_jobs, .. } = plan;
-        let now = inputs.now;
-        self.backfill.record_waiting(now, state, indexes.capacity(), waiting, &self.pending_jobs);
-        let claims = self.preemption.claims().iter().chain(self.recalls.claims());
-        self.backfill.drop_claimed(claims.map(|claim| claim.job));
-        self.backfill.drop_claimed(inputs.repairs.iter().map(|claim| claim.job));
-        if let Some(capacity) = indexes.cpu_capacity() {
-            let pending_jobs = &self.pending_jobs;
-            self.cpu_backfill.record_waiting(now, state, capacity, waiting_cpu_jobs, pending_jobs);
+        indexes: &mut Indexes,
+        peers: &mut Peers,
+        commands: &mut Vec<Command>,
+    ) -> bool {
+        let yielding = self.poll_yielding(clock.now, state);
+        match self.last_plan.as_mut().filter(|last| last.has_backlog(clock.now)) {
+            Some(last) => last.follow(state),
+            None if yielding.is_none() => return false,
+            None => {}
         }
+        let inputs = FairShareInputs { skips_equal_jobs: true, ..inputs.clone() };
+        let sites = peers.sites(clock, state, &self.files);
+        let rules = InputRules { prefetches: &self.prefetches, yielding: yielding.as_ref() };
+        let for_plan = &mut indexes.for_plan(state);
+        let mut plan = plan(state, &inputs, for_plan, &mut self.pending_jobs, &sites, rules);
+        self.record_set_aside(&mut plan);
+        commands.extend(self.assign(clock.at, &mut plan, peers));
+        true
+    }
+
+    fn record_set_aside(&mut self, plan: &mut Plan) {
+        for (job, nodes) in core::mem::take(&mut plan.set_aside) {
+            self.claims.set_nodes(job, ClaimKind::CallBack, nodes);
+        }
+    }
+
+    fn record_waiting(&mut self, now: Instant, state: &State, indexes: &Indexes, mut plan: Plan) {
+        plan.add_prefetching_to_waiting();
+        let ids = plan.waiting.iter().chain(&plan.waiting_cpu_jobs);
+        let waiting = ids.filter_map(|id| Some((*id, self.pending_jobs.get(*id)?)));
+        self.backfill.record_waiting(now, state, indexes, waiting, &self.claims);
+        // A job with another claim needs none from backfill.
+        let all = self.claims.clone();
+        self.claims.retain(|claim| !claim.is_backfill() || !all.has_caused_stop(claim.job));
     }
 
     /// Records what the plan has allocated, and moves its assignments into commands.
     fn assign(&mut self, at: Timestamp, plan: &mut Plan, peers: &mut Peers) -> Vec<Command> {
         self.unplaced.record_waits(plan);
-        self.call_backs.set_aside = core::mem::take(&mut plan.set_aside);
         peers.record_planned_loans(plan.base, &plan.assignments);
         if plan.assignments.is_empty() {
             return Vec::new();
@@ -263,13 +279,7 @@ impl Scheduler {
             at: clock.at,
             reign: clock.reign,
             capacity,
-            claims: [self.preemption.claims(), self.recalls.claims()].concat(),
-            cpu_claims: self.recalls.cpu_claims().to_vec(),
-            recalling: self.recalls.jobs(),
-            repairs: self.repairs.claims().clone(),
-            hold: self.backfill.hold().cloned(),
-            cpu_hold: self.cpu_backfill.hold().cloned(),
-            returning: self.call_backs.returning(state),
+            claims: self.claims.clone(),
             free_soon: indexes.lease_ends().soon(clock.at),
             files: self.files.clone(),
             visits_max: LOOKED_AT_MAX,
@@ -291,41 +301,41 @@ impl Scheduler {
             waiting: &plan.waiting,
             waiting_cpu_jobs: &plan.waiting_cpu_jobs,
             spilling_soon: &plan.spilling_soon,
-            recalling: &[],
             may_spill: &plan.may_spill,
             sites,
             assignments: &plan.allocations(),
             pending_jobs: &self.pending_jobs,
-            repairs: &inputs.repairs,
-            hold: self.backfill.hold(),
+            claims: &inputs.claims,
             checkpoints: nodes.checkpoints(),
             since: inputs.reign,
         };
-        let mut commands = self.recalls.propose(state, inputs, &result);
-        let result = PlanResult { recalling: &self.recalls.jobs(), ..result };
-        let preemptions = self.preemption.propose(inputs.now, inputs.at, state, &result);
+        // A job that was placed, or that is over its quota, needs no room.
+        self.claims.retain(|claim| !claim.is_clearing() || result.is_waiting(claim.job));
+        let mut commands = self.recalls.propose(state, inputs, &result, &mut self.claims);
+        let preemptions = self.preemption.propose(state, inputs, &result, &mut self.claims);
         let reclaim = self.own_job_reclaimer.poll(state, inputs, &result);
         commands.extend(
             self.loan_growth.propose(state, inputs, &result).into_iter().map(Command::GrowJob),
         );
         // A job with `spec.health` may need new proofs for the GPUs that it has claimed.
-        let needs_proofs = inputs.repairs_at_home().any(|claim| claim.spec.needs.proof.is_some());
+        let needs_proofs =
+            inputs.claims.repairs_at_home().any(|claim| claim.spec.needs.proof.is_some());
         if needs_proofs {
             capacity.release_claims();
         }
         let burn_ins = burn_in_requests::plan(inputs.at, state, &result, nodes, capacity);
         if needs_proofs {
-            capacity.hold_claims(state, inputs.repairs_at_home());
+            capacity.hold_claims(state, inputs.claims.repairs_at_home());
         }
-        for claim in inputs.repairs.iter().filter(|claim| plan.waiting.contains(&claim.job)) {
-            let loans = repairs::preempt_loans(state, claim, &inputs.repairs, sites, inputs.at);
+        for claim in inputs.claims.repairs().filter(|claim| plan.waiting.contains(&claim.job)) {
+            let loans = repairs::preempt_loans(state, claim, &inputs.claims, sites, inputs.at);
             commands.extend(loans.map(Command::PreemptLoans));
         }
 
         commands.extend(reclaim.map(Command::ReclaimGpus));
         commands.extend(preemptions.into_iter().map(Command::PreemptJobs));
         commands.extend(burn_ins.into_iter().map(Command::RequestBurnIns));
-        let growth = self.home_growth.propose(state, inputs, &result, &plan.set_aside, capacity);
+        let growth = self.home_growth.propose(state, inputs, &result, &self.claims, capacity);
         commands.extend(growth.map(Command::GrowJob));
         commands
     }
@@ -342,7 +352,7 @@ impl Scheduler {
     ) -> Vec<(SiteId, Vec<Demand>)> {
         let needed = if peers.has_demand() {
             let needed = self.classes_needed_here(state, capacity);
-            for hold in held_networks::all(state, inputs) {
+            for hold in held_networks::all(state, &inputs.claims) {
                 capacity.move_to(state, Pool::Withheld, &hold.nodes);
             }
             needed
@@ -387,11 +397,9 @@ impl Scheduler {
         let distinct = unplaced.filter(|pending| requests.insert(&pending.ask));
         let mut specs: Vec<Arc<JobSpec>> = distinct.map(|pending| pending.spec.clone()).collect();
 
-        let held = self.backfill.hold().map(|hold| hold.job);
-        let held = held.filter(|job| !self.prefetches.is_waiting(*job));
-        let claims = self.preemption.claims().iter().chain(self.recalls.claims());
-        let preempting = claims.map(|claim| claim.job);
-        let next = held.into_iter().chain(preempting).chain(self.own_job_reclaimer.awaiting());
+        let claims = self.claims.on_whole_nodes();
+        let claims = claims.filter(|it| it.is_clearing() || !self.prefetches.is_waiting(it.job));
+        let next = claims.map(|claim| claim.job).chain(self.own_job_reclaimer.awaiting());
         specs.extend(next.filter_map(|id| state.jobs.get(&id)).map(|job| job.spec()));
 
         let mut needed = BTreeSet::new();
@@ -429,23 +437,12 @@ impl Scheduler {
         peers: &Peers,
     ) -> Vec<Assignment> {
         indexes.switch_to(view);
-        let mut preemption = self.preemption.clone();
-        let mut backfill = self.backfill.clone();
-        let mut cpu_backfill = self.cpu_backfill.clone();
-        preemption.review(clock.at, view);
-        let barred = BarredNodes {
-            jobs: &self.pending_jobs,
-            claims: preemption.claims(),
-            set_aside: &self.call_backs.set_aside,
-        };
-        backfill.review(clock.now, clock.at, view, &barred);
-        cpu_backfill.review(clock.now, clock.at, view, &barred);
-        let inputs = FairShareInputs {
-            claims: [preemption.claims(), self.recalls.claims()].concat(),
-            hold: backfill.hold().cloned(),
-            cpu_hold: cpu_backfill.hold().cloned(),
-            ..self.fair_share_inputs(clock, view, indexes, peers)
-        };
+        let mut inputs = self.fair_share_inputs(clock, view, indexes, peers);
+        let check = StartCheck { state: view, files: &self.files, at: clock.at };
+        inputs.claims.retain(|claim| is_useful(check, claim));
+        let capacity = indexes.capacity();
+        let choice = BackfillInputs { state: view, capacity, jobs: &self.pending_jobs };
+        self.backfill.clone().review(clock.now, clock.at, choice, &mut inputs.claims);
         let mut for_plan = indexes.for_plan(view);
         let mut pending_jobs = self.pending_jobs.clone();
         let sites = peers.sites(clock, view, &self.files);
@@ -467,21 +464,16 @@ impl Scheduler {
             &self.pending_jobs,
             sites,
             &self.files,
-            self.repairs(),
+            &self.claims,
             peer,
         );
         demand.extend(self.loan_growth.demand_for(peer));
         demand
     }
 
-    /// The jobs for which guests are leaving.
-    pub(crate) fn recalling(&self) -> Vec<JobId> {
-        self.recalls.jobs()
-    }
-
     /// The peers that are to have the files of the unplaced jobs.
     pub(crate) fn staging<'a>(&self, state: &'a State, sites: &Sites<'_>) -> Vec<Staging<'a>> {
-        self.unplaced.staging(state, &self.pending_jobs, sites, &self.files, self.repairs())
+        self.unplaced.staging(state, &self.pending_jobs, sites, &self.files, &self.claims)
     }
 
     /// The specs of the waiting jobs that plans have reached, the oldest first.
@@ -496,8 +488,10 @@ impl Scheduler {
     /// Returns true if a job may have become placeable.
     pub(crate) fn set_file_locations(&mut self, files: FileLocations) -> bool {
         let has_arrivals = files.staged() > self.files.staged();
-        let is_news =
-            has_arrivals || files.gaps != self.files.gaps || files.stores != self.files.stores;
+        let is_news = has_arrivals
+            || files.gaps != self.files.gaps
+            || files.stores != self.files.stores
+            || files.unstored != self.files.unstored;
         if has_arrivals {
             self.unplaced.mark_new_demand();
         }
@@ -527,25 +521,33 @@ impl Scheduler {
         self.pending_jobs.get(job).map(|pending| pending.since)
     }
 
-    pub(crate) fn backfill(&self) -> &Backfill {
-        &self.backfill
-    }
-
-    /// The backfill that may hold nodes for the job.
-    pub(crate) fn backfill_for(&self, job: &Job) -> &Backfill {
-        if job.spec.is_cpu_only() { &self.cpu_backfill } else { &self.backfill }
-    }
-
-    pub(crate) fn repairs(&self) -> &[RepairClaim] {
-        self.repairs.claims()
-    }
-
-    pub(crate) fn preemptions(&self) -> &[PendingPreemption] {
-        self.preemption.claims()
+    pub(crate) fn claims(&self) -> &Claims {
+        &self.claims
     }
 
     /// The entries of the preemption index that do not follow from the state.
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
         self.preemption.violations(state)
+    }
+}
+
+/// False once the owner has started, or needs more than the claimed nodes in order to start.
+fn is_useful(check: StartCheck<'_>, claim: &Claim) -> bool {
+    let StartCheck { state, at, .. } = check;
+    let Some(job) = state.jobs.get(&claim.job) else { return false };
+    match claim.kind() {
+        // Each round derives these anew.
+        ClaimKind::Repair => true,
+        // A new leader does not know its stores yet.
+        ClaimKind::CallBack => {
+            call_backs::is_returning(state, claim, job)
+                && matches!(check.of_next_attempt(job), None | Some(StartObstacle::NoStore))
+        }
+        ClaimKind::Preemption | ClaimKind::Recall | ClaimKind::Backfill => {
+            is_due(state, job, at)
+                && job.spec.priority() == claim.priority
+                && check.of_next_attempt(job).is_none()
+                && preemption::will_have_room(state, claim, job)
+        }
     }
 }

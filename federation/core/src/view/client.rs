@@ -392,6 +392,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
     NodeView {
         node: node.id.clone(),
         hidden_jobs: 0,
+        claims: leader.map_or_else(Vec::new, |(it, _)| super::claims::of_node(it, &node.id)),
         pending_files: leader.map_or(0, |(leader, _)| leader.pending_files(&node.id)),
         containers: leader.and_then(|(leader, _)| leader.container_support(&node.id)).cloned(),
         ports: leader.map_or_else(Vec::new, |(leader, _)| leader.node_ports(&node.id).to_vec()),

@@ -11,6 +11,7 @@ use super::why::messages::span;
 use crate::leader::Leader;
 use crate::leader::placement::sites::run_of;
 use crate::leader::queue::backfill::latest_start;
+use crate::leader::queue::claims::ClaimKind;
 
 /// The advice that follows from a waiting job's deadline; nothing without one.
 pub(crate) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Option<QueueWhy> {
@@ -37,7 +38,7 @@ pub(crate) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> O
             change: alloc::format!("a deadline {late} later, or a shorter spec.time.limit"),
         });
     }
-    let kept = leader.backfill_for(job).hold().filter(|kept| kept.job == job.id);
+    let kept = leader.claim_list().get(job.id, ClaimKind::Backfill);
     if let Some(starts_at) =
         kept.and_then(|it| latest_start(state, it, at)).filter(|it| *it > latest)
     {

@@ -81,6 +81,9 @@ impl<'a> Redaction<'a> {
     #[must_use]
     pub fn node(self, mut view: NodeView) -> NodeView {
         view.hidden_jobs = self.remove_hidden(&mut view.jobs);
+        for claim in &mut view.claims {
+            claim.job.take_if(|id| !self.sees_job(*id));
+        }
         for failure in view.failures.iter_mut().filter(|_| !self.principal.sees_all_accounts) {
             failure.job.take_if(|id| !self.sees_job(*id));
             self.text(&mut failure.detail);

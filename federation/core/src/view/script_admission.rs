@@ -10,7 +10,7 @@ use federation_state::rules::access::Principal;
 use federation_state::rules::engines;
 use federation_state::state::State;
 use specs::fault::{Fault, FaultCode};
-use specs::id::ReservationName;
+use specs::id::{NodeId, ReservationName};
 use specs::job::{JobSpec, host_list};
 use specs::unit::Instant;
 use specs::version::ClusterVersion;
@@ -23,7 +23,7 @@ use crate::leader::placement::shapes::ShapeProvider;
 /// invalid spec does not change.
 ///
 /// # Errors
-/// A node list names one of the site's own nodes.
+/// `--nodelist` names one of the site's own nodes.
 pub fn fit_to_site(
     state: &State,
     leader: &mut Leader,
@@ -34,7 +34,7 @@ pub fn fit_to_site(
     if state.version < ClusterVersion::SLURM_COMMANDS || spec.check().is_err() {
         return Ok(spec);
     }
-    check_node_lists(state, &spec)?;
+    apply_node_lists(state, Arc::make_mut(&mut spec))?;
     select_place(state, principal, Arc::make_mut(&mut spec));
     if spec.script_resources().is_none() {
         return Ok(spec);
@@ -105,30 +105,43 @@ fn ignored_options(state: &State, spec: &JobSpec) -> Option<String> {
     let passed = options
         .passed
         .keys()
+        .filter(|it| *it != "exclude" || spec.excluded_nodes.is_empty())
         .map(|it| if it == "gres" { "gres other than GPUs" } else { it.as_str() });
     let names: Vec<&str> = given.chain(passed).collect();
-    Some(format!("ignored, because the site has no Slurm engine: --{}", names.join(", --")))
+    let remark = format!("ignored, because the site has no Slurm engine: --{}", names.join(", --"));
+    (!names.is_empty()).then_some(remark)
 }
 
-fn check_node_lists(state: &State, spec: &JobSpec) -> Result<(), Fault> {
-    let lists = spec.cluster.iter().flat_map(|options| options.node_lists());
-    let entries = lists.flat_map(|list| host_list::slurm::entries(list));
-    let entries: Vec<String> = entries.map(String::from).collect();
-    let names: BTreeSet<String> = host_list::expand(&entries).into_iter().collect();
-    if names.is_empty() {
-        return Ok(());
+/// Keeps the job off the site's own nodes in `--exclude`. An engine gets the option as it is.
+fn apply_node_lists(state: &State, spec: &mut JobSpec) -> Result<(), Fault> {
+    if let Some(node) = named_nodes(state, spec, "nodelist").first() {
+        let message = format!(
+            "--nodelist selects only machines of a Slurm engine, and `{node}` is a node of the site \
+             itself"
+        );
+        let hint = "select nodes by their attributes, or avoid some with --exclude";
+        return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(hint));
     }
-    let mut nodes = state.nodes.values().filter(|node| node.is_permanent());
-    let named =
-        nodes.find(|node| names.contains(node.id.as_str()) || names.contains(&node.address));
-    let Some(node) = named else { return Ok(()) };
-    let message = format!(
-        "--nodelist and --exclude select only machines of a Slurm engine, and `{}` is a node of \
-         the site itself",
-        node.id
-    );
-    Err(Fault::new(FaultCode::InvalidArgument, message)
-        .with_hint("select nodes by their attributes, or ask the operator to drain a faulty one"))
+    let excluded = named_nodes(state, spec, "exclude");
+    if !excluded.is_empty() {
+        state.version.require(ClusterVersion::V35, "excluding a node of the site")?;
+    }
+    spec.excluded_nodes.extend(excluded);
+    spec.excluded_nodes.sort();
+    spec.excluded_nodes.dedup();
+    Ok(())
+}
+
+/// The site's own nodes whose names or addresses are in that option.
+fn named_nodes(state: &State, spec: &JobSpec, option: &str) -> Vec<NodeId> {
+    let Some(list) = spec.cluster.as_ref().and_then(|it| it.passed.get(option)) else {
+        return Vec::new();
+    };
+    let entries: Vec<String> = host_list::slurm::entries(list).map(String::from).collect();
+    let names: BTreeSet<String> = host_list::expand(&entries).into_iter().collect();
+    let nodes = state.nodes.values().filter(|node| node.is_permanent());
+    let named = nodes.filter(|it| names.contains(it.id.as_str()) || names.contains(&it.address));
+    named.map(|node| node.id.clone()).collect()
 }
 
 /// A reservation of the site has precedence over one of a Slurm cluster.

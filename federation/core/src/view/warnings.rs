@@ -15,7 +15,7 @@ use federation_state::rules::suggestions::{COMPARED_MAX, meant};
 use federation_state::state::table::Index;
 use federation_state::state::{Job, JobPhase, State};
 use specs::fault::{Fault, FaultCode};
-use specs::id::{AccountId, DataName, GpuClass, JobId};
+use specs::id::{AccountId, DataName, GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
 use specs::jobfile::closest;
 use specs::quota::Limit;
@@ -98,6 +98,16 @@ pub fn account_remark(state: &State, spec: &JobSpec) -> String {
     near.map_or_else(String::new, |near| {
         alloc::format!("the account {account} has no quota of its own, and {near} has one")
     })
+}
+
+/// A warning about an excluded node that this site does not have.
+#[must_use]
+pub fn exclusion_remark(state: &State, spec: &JobSpec) -> Option<String> {
+    let unknown = spec.excluded_nodes.iter().find(|node| !state.nodes.contains(node))?;
+    let meant = meant(unknown.as_str(), state.nodes.keys().map(NodeId::as_str));
+    Some(alloc::format!(
+        "this site has no node {unknown} to exclude; {meant}see `federation node ls`"
+    ))
 }
 
 /// A warning about a job without GPUs that may wait at an idle site; empty for other jobs.

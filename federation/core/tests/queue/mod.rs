@@ -4,6 +4,7 @@
 
 mod backfill;
 mod call_backs;
+mod claims;
 pub(crate) mod cpu_jobs;
 mod cpu_quota;
 mod dependencies;
@@ -20,7 +21,7 @@ mod job_calls;
 mod launch;
 mod lease_terms;
 mod loan_cpu_memory;
-mod loan_requirements;
+pub(crate) mod loan_requirements;
 mod missing_workdir;
 mod outliers;
 mod peer_proofs;

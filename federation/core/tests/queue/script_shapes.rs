@@ -185,10 +185,21 @@ fn a_node_list_is_refused_if_it_names_a_node_of_the_site() {
     for (list, is_refused) in
         [("n2", true), ("a,n[7,1-3]", true), ("n[5,2]", true), ("n[3-9]", false)]
     {
-        let passed = [("exclude".into(), list.into())].into();
+        let passed = [("nodelist".into(), list.into())].into();
         let cluster = Some(Box::new(ClusterOptions { passed, ..ClusterOptions::default() }));
         let spec = JobSpec { cluster, ..total(1) };
-        assert!(script_remark(&site.state, &spec).ends_with("no Slurm engine: --exclude"));
+        assert!(script_remark(&site.state, &spec).ends_with("no Slurm engine: --nodelist"));
         assert_eq!(fitted(&mut site, spec).is_err(), is_refused, "{list}");
     }
+}
+
+#[test]
+fn a_script_excludes_the_nodes_of_the_site_that_it_names() {
+    let mut site = site_of("berlin", &[1, 1]);
+    site.raise_to(ClusterVersion::V35);
+    let passed = [("exclude".into(), "login,n[2-9]".into())].into();
+    let cluster = Some(Box::new(ClusterOptions { passed, ..ClusterOptions::default() }));
+    let spec = fitted(&mut site, JobSpec { cluster, ..total(1) }).unwrap();
+    assert_eq!(spec.excluded_nodes, ["n2".parse().unwrap()]);
+    assert_eq!(script_remark(&site.state, &spec), "");
 }

@@ -1,5 +1,5 @@
 //! Starvation in random queues on one to three sites. Small jobs arrive continuously, along with
-//! one job of a random shape at a time. Once all earlier jobs have started, that job must start
+//! one job of a random shape and at least their priority. Once all earlier jobs have started, it starts
 //! within the site's patience plus the longest run time.
 //!
 //! `QUEUES=0..300` selects the seeds.
@@ -101,7 +101,7 @@ impl World {
             4 => needs.spread = true,
             _ => {}
         }
-        let priority = [10, 50, 90][usize::try_from(self.rng.below(3)).unwrap()];
+        let priority = [50, 50, 90][usize::try_from(self.rng.below(3)).unwrap()];
         JobSpec { priority, needs: OrDefault(needs), ..job("acme", nodes, gpus) }
     }
 

@@ -6,6 +6,7 @@ mod archive;
 mod audit;
 mod authority;
 mod burn_in;
+mod elections;
 mod engines;
 mod enrolment;
 mod failures;

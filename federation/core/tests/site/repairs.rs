@@ -6,6 +6,8 @@ mod elastic_at_home;
 mod elastic_at_peer;
 mod lab;
 mod offenders;
+mod other_places;
+mod vain_stops;
 
 use federation_core::{CancelJob, Command, Leader, SetRepairPolicy};
 use specs::id::JobId;

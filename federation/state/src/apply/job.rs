@@ -89,13 +89,18 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     Reply::Jobs { jobs: command.jobs.clone(), repeated: false }
 }
 
-/// True if the job was admitted by an equal request. A later change of its time limit or shape is
-/// ignored.
+/// True if the job was admitted by an equal request. A later change of its time limit, priority or
+/// shape is ignored.
 fn is_same_request(job: &Job, command: &AdmitJobs) -> bool {
     let admitted = super::reshape::like(&job.spec, &job.spec).with_script_number(0);
     let requested = super::reshape::like(&command.spec, &job.spec).with_script_number(0);
     let admitted = rules::pod_secrets::as_submitted(&admitted);
     let requested = rules::pod_secrets::as_submitted(&requested);
+    let requested = if job.is_priority_changed {
+        requested.with_priority(job.spec.priority())
+    } else {
+        requested
+    };
     let is_same = admitted == requested
         || (job.is_limit_changed && admitted == requested.with_time_limit(job.spec.time_limit()));
     is_same && job.submitter == command.submitter
@@ -346,7 +351,8 @@ pub(crate) fn record_late_result(
     if end.as_budget_stop(state).is_some() {
         return;
     }
-    let cause = end.outcome.cause_at(state.version);
+    let version = state.version;
+    let cause = end.outcome.cause_at(version);
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     if job.has_ended() || !end.outcome.is_own() {
         return;
@@ -355,7 +361,8 @@ pub(crate) fn record_late_result(
         return;
     }
     // The job is retried after such a result, and the retry is already under way.
-    let is_retried = cause.is_some_and(|cause| job.spec().retries_on(cause));
+    let is_retried =
+        cause.is_some_and(|it| rules::setup::is_retried(version, job, &job.spec(), it));
     if is_retried {
         return;
     }

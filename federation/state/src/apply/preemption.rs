@@ -6,6 +6,8 @@
 //! jobs with `spec.resume` that have had more service ([`rules::yielding`]). A displacement does
 //! not count as one of the victim's preemptions, so it protects no job from a higher priority.
 //!
+//! A job without GPUs is preempted only by a job of higher priority that needs its node's network.
+//!
 //! A gang that is being repaired may also preempt jobs of equal priority ([`rules::repair`]). If it
 //! ran at a peer, its victims are this site's other loans there.
 //!
@@ -33,6 +35,7 @@ use super::effect::{Effect, Effects};
 use super::job;
 use crate::apply::repair::placed_class;
 use crate::command::{AttemptKey, PreemptJobs, Reply};
+use crate::rules::host_network::NetworkUser;
 use crate::rules::quota::held;
 use crate::rules::{self, fits};
 use crate::state::charge::{Charge, UseKey, charged_gpus};
@@ -107,6 +110,7 @@ pub struct PreemptionCase<'a> {
     /// The job may displace jobs above this level of service.
     level: u32,
     class: GpuClass,
+    network: Option<NetworkUser>,
     /// Its account and the parent accounts, the topmost first.
     line: Vec<AccountId>,
     /// The accounts in `line` that have a guarantee, and whether each is entitled to the job's
@@ -183,6 +187,7 @@ impl<'a> PreemptionCase<'a> {
             nodes: spec.nodes,
             level,
             class,
+            network: NetworkUser::of(&job.placement_spec()),
             line,
             due,
             repair_site,
@@ -193,14 +198,30 @@ impl<'a> PreemptionCase<'a> {
 
     /// True if the lease may be preempted, in addition to the victims so far.
     pub fn may_stop(&self, lease: &Lease) -> bool {
-        let Some(victim) = victim(self.state, lease, &self.class, self.at) else { return false };
+        if lease.spec.is_cpu_only() {
+            return self.state.version >= ClusterVersion::V35
+                && lease.spec.priority < self.priority
+                && self.is_barred_by(lease)
+                && victim(self.state, lease, None, self.at).is_some();
+        }
+        let Some(victim) = self.victim(lease) else { return false };
         lease.spec.priority < self.priority
             || (lease.spec.priority == self.priority && self.is_borrowed(victim, lease))
     }
 
+    /// True if the job cannot use the network of a node beside the lease.
+    fn is_barred_by(&self, lease: &Lease) -> bool {
+        let user = NetworkUser::of_lease(self.state, lease);
+        self.network.as_ref().zip(user).is_some_and(|(own, other)| !other.shares_with(own))
+    }
+
+    fn victim(&self, lease: &Lease) -> Option<&'a Job> {
+        victim(self.state, lease, Some(&self.class), self.at)
+    }
+
     /// True if the lease may be preempted because this job is being repaired here.
     pub fn may_stop_for_repair(&self, lease: &Lease) -> bool {
-        let Some(victim) = victim(self.state, lease, &self.class, self.at) else { return false };
+        let Some(victim) = self.victim(lease) else { return false };
         self.yields_to_repair(victim, &lease.spec, &lease.home)
     }
 
@@ -232,7 +253,7 @@ impl<'a> PreemptionCase<'a> {
 
     /// True if the lease's job yields to this job, because it has had more service.
     pub fn may_displace(&self, lease: &Lease) -> bool {
-        let Some(victim) = victim(self.state, lease, &self.class, self.at) else { return false };
+        let Some(victim) = self.victim(lease) else { return false };
         lease.spec.priority == self.priority
             && rules::yielding::may_yield(self.state, victim, &lease.spec, self.at)
             && level(rules::yielding::attained(victim, &lease.spec, self.at)) > self.level
@@ -277,15 +298,18 @@ impl<'a> PreemptionCase<'a> {
 }
 
 /// The job that runs under the lease, if it may be stopped at all.
-fn victim<'a>(state: &'a State, lease: &Lease, class: &GpuClass, at: Timestamp) -> Option<&'a Job> {
+fn victim<'a>(
+    state: &'a State,
+    lease: &Lease,
+    class: Option<&GpuClass>,
+    at: Timestamp,
+) -> Option<&'a Job> {
     if lease.stop.is_some() || !state.is_own(&lease.home) || !lease.spec.is_preemptible() {
         return None;
     }
     let job = state.jobs.get(&lease.job).filter(|job| !is_spared(state, job, at))?;
     match &job.phase {
-        JobPhase::Leased(it) if it.lease == lease.id && it.class.as_ref() == Some(class) => {
-            Some(job)
-        }
+        JobPhase::Leased(it) if it.lease == lease.id && it.class.as_ref() == class => Some(job),
         JobPhase::Leased(_) | JobPhase::Queued(_) | JobPhase::Loaned(_) | JobPhase::Ended(_) => {
             None
         }

@@ -10,10 +10,13 @@ use alloc::format;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
+use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
+use specs::wire::agent::{Cause, Ending, Outcome};
 
+use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
-use super::job::stop_current;
+use super::job::{end_attempt, stop_current};
 use super::repair::placed_class;
 use crate::command::{GrowJob, Reply, RequeueJob, RestartJob};
 use crate::rules::elastic::{growth_charge, may_grow, next_growth_count};
@@ -94,6 +97,26 @@ pub(crate) fn grow(state: &mut State, fx: &mut Effects, command: &GrowJob) -> Re
     stop_current(state, fx, command.job, StopReason::Restart);
     fx.insert(Effect::Plan);
     Reply::Done
+}
+
+/// The state once the job's current attempt has been stopped for a restart. Its lease or loan
+/// remains. The leader asks it whether the job could start again.
+pub fn after_stop(state: &State, job: &Job, at: Timestamp) -> State {
+    let end = AttemptEnd {
+        job: job.id,
+        epoch: job.epoch,
+        outcome: Outcome::of(Ending::Stopped, "").by(Cause::Restarted),
+        place: None,
+        started_at: job.attempts.last().map_or(Timestamp::ZERO, |attempt| attempt.started_at),
+        ended_at: at,
+    };
+    let mut after = state.clone();
+    if let Some(attempt) = after.agreed.jobs.get_mut(&job.id).and_then(|it| it.attempts.last_mut())
+    {
+        attempt.is_restarted = true;
+    }
+    end_attempt(&mut after, &mut Effects::default(), &end, at);
+    after
 }
 
 fn recheck_growth(state: &State, command: &GrowJob, nodes: u32) -> Result<(), &'static str> {

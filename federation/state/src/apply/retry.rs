@@ -4,7 +4,7 @@
 //!   cause               attributed to    consequence
 //!   exit, time limit    the job          the job ends, unless `spec.retry.on` names the cause
 //!   exceeded limit      the job          as an exit
-//!   setup               the job          likewise
+//!   setup               the job          likewise, but it costs a retry if it has worked before
 //!   disk, start, site   a node or site   it is placed elsewhere, and loses no retry
 //!   store               a site           likewise
 //!   recalled            no one           it is queued again, as if it had not been placed
@@ -37,6 +37,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 
 use super::attempt_end::AttemptEnd;
+use crate::rules::setup;
 use crate::state::retry::{PAUSE_MAX, RefusingSite, RetryState};
 use crate::state::{Job, State};
 
@@ -96,7 +97,7 @@ pub(crate) fn next(
         | Cause::Gpu
         | Cause::Stalled
         | Cause::Lease => {
-            if spec.retries_on(cause) {
+            if setup::is_retried(state.version, job, &spec, cause) {
                 by_retry
             } else {
                 RetryDecision::End(last_state(&end.outcome))

@@ -73,6 +73,7 @@ macro_rules! with_commands { ($reader:ident) => { $reader! {
     702 ReachStartTime SLURM_COMMANDS => start_wait::reach(state, fx, it), Site;
     730 RequeueJob SLURM_COMMANDS => restart::requeue(state, fx, it), job(&it.job);
     1101 GrowJob ELASTIC => restart::grow(state, fx, it), Site;
+    2010 SetJobPriority V35 => priority::set(state, fx, it), Jobs(&it.jobs);
 
     // Nodes.
     10 RegisterNode FIRST => node::register(state, fx, it), Site;

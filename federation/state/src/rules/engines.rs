@@ -147,7 +147,8 @@ pub fn suitable<'a>(state: &'a State, spec: &JobSpec) -> Vec<KnownEngine<'a>> {
     if state.engines.is_empty() || spec.reservation.is_some() || !fits::may_be_here(state, spec) {
         return Vec::new();
     }
-    known(state).filter(|engine| engine.mismatch(state, spec).is_none()).collect()
+    let allowed = known(state).filter(|engine| !spec.excludes(&engine.node.id));
+    allowed.filter(|engine| engine.mismatch(state, spec).is_none()).collect()
 }
 
 /// True if an engine in service could serve the job.

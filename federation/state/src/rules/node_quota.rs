@@ -83,9 +83,9 @@ impl NodeQuota {
     }
 
     /// Adds the nodes that the job avoids, unless only they are within its quota.
-    pub fn excluded_with(&self, avoided: &[NodeId]) -> Vec<NodeId> {
+    pub fn excluded_with(&self, spec: &JobSpec, avoided: &[NodeId]) -> Vec<NodeId> {
         if !self.too_large.is_empty() && !self.can_avoid {
-            return self.too_large.clone();
+            return [spec.excluded_nodes.as_slice(), &self.too_large].concat();
         }
         [avoided, self.too_large.as_slice()].concat()
     }

@@ -422,7 +422,7 @@ pub fn refuses(
         .or_else(|| refuses_priority(state, account, priority))
 }
 
-fn refuses_priority(state: &State, account: &AccountId, priority: u32) -> Option<Fault> {
+pub(crate) fn refuses_priority(state: &State, account: &AccountId, priority: u32) -> Option<Fault> {
     let maxima =
         account.line().filter_map(|above| Some((state.quotas.get(&above)?.priority_max?, above)));
     let (max, above) = maxima.filter(|(max, _)| *max < priority).min()?;

@@ -68,11 +68,14 @@ impl AgreedState {
     /// start time, or for its release.
     #[must_use]
     pub fn is_blocked(&self, job: &Job) -> bool {
-        job.is_queued()
-            && (self.blocked.contains(&job.order)
-                || job.start_wait.is_some()
-                || self.file_waits.contains(&job.id)
-                || self.secret_waits.contains(&job.id))
+        job.is_queued() && (self.is_held_back(job) || self.file_waits.contains(&job.id))
+    }
+
+    /// True if a queued job is blocked by anything but files.
+    pub fn is_held_back(&self, job: &Job) -> bool {
+        self.blocked.contains(&job.order)
+            || job.start_wait.is_some()
+            || self.secret_waits.contains(&job.id)
     }
 
     /// The jobs that an admission waits for, in the order of its dependencies.

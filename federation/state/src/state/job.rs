@@ -75,6 +75,8 @@ specs::message! {
         700 => start_wait: Option<Box<StartWait>>,
         /// Only in the archive, and only from [`ClusterVersion::V35`].
         2000 => archived_gaps: Option<Box<ArchivedGaps>>,
+        /// Its priority was changed after it was admitted. Never below [`ClusterVersion::V35`].
+        2001 => is_priority_changed: bool,
     }
 
     /// The gaps that a job had when it was archived, other than those of its exports.
@@ -258,6 +260,7 @@ impl Job {
             victims: None,
             tries: None,
             is_limit_changed: false,
+            is_priority_changed: false,
             service: None,
             unix_name: None,
             goodput: None,

@@ -84,6 +84,8 @@ crate::message! {
         28 => backup_disk: String,
         /// Problems with access control and the audit log. Empty from earlier releases.
         30 => access: OrDefault<AccessStatus>,
+        /// The elections that it has seen in the last hour; zero from earlier releases.
+        2000 => elections: u64,
     }
 
     /// The state of access control and of the audit log at one controller.

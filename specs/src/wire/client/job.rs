@@ -122,6 +122,11 @@ crate::message! {
         1 => text: String,
         /// Counted from the start of the attempt; zero for no limit.
         2 => time_limit: Millis,
+        /// `time_limit` is ignored. A controller below `ClusterVersion::V35` knows neither this
+        /// field nor the next.
+        2000 => keeps_time_limit: bool,
+        /// For the jobs that are queued.
+        2001 => priority: Option<u32>,
     }
 
     pub struct JobsSet {

@@ -71,6 +71,8 @@ crate::message! {
         1220 => failures: Vec<NodeFailure>,
         /// It fails much more often than its fleet, so gangs avoid it.
         1221 => is_offender: bool,
+        /// In their order.
+        2000 => claims: Vec<ClaimView>,
         /// Present if the node is an engine.
         110 => engine: Option<EngineView>,
         /// Present for a temporary node: the engine that has requested it.
@@ -117,6 +119,16 @@ crate::message! {
         /// The remaining jobs are evicted after this time. None leaves the deadline unchanged, and
         /// [`NO_DEADLINE`] removes it.
         4 => deadline: Option<Millis>,
+    }
+
+    /// The leader keeps a node, or a part of it, for a job.
+    pub struct ClaimView {
+        /// Absent if the user may not see the job.
+        1 => job: Option<JobId>,
+        /// `repair`, `preemption`, `recall`, `call-back` or `backfill`.
+        2 => reason: String,
+        /// Zero if the claim lasts until its job can use the node.
+        3 => ends_at: Timestamp,
     }
 
     /// Removes a node from the site.

@@ -6,6 +6,7 @@ mod checkpoints;
 mod copies;
 mod guest_inputs;
 pub(crate) mod logs;
+mod moves;
 mod outputs;
 mod pipelines;
 mod restarts;

@@ -55,12 +55,14 @@ pub(crate) struct FilesInTransit {
     at_engines: Vec<PendingFiles>,
     /// The attempts whose temporary nodes were removed in the last loan term, with their files.
     abandoned: BTreeMap<NodeId, Abandonment>,
+    /// See `FileLocations::unstored`. As of the last poll.
+    pub(crate) unstored: BTreeSet<JobId>,
     polled_at: Instant,
 }
 
 specs::collections! {
     FilesInTransit: nodes, hosts, peer_stores, snapshots, sightings, waits, at_engines, abandoned,
-    checks_copies
+    checks_copies, unstored
 }
 
 #[derive(Debug, Clone)]
@@ -193,6 +195,8 @@ impl FilesInTransit {
             .retain(|(job, _), it| state.jobs.contains(job) && now.since(it.at) < loan_term);
         self.abandoned.retain(|_, abandonment| now.since(abandonment.at) < loan_term);
         self.waits.retain(|job, timer| state.file_waits.get(job) == Some(&timer.wait));
+        self.unstored =
+            self.blocked_jobs(now).filter(|id| self.is_stuck(now, state, *id)).collect();
         let held = self.held_jobs(now, state);
         // The elements of an array share their inputs.
         let mut decided: BTreeMap<Revision, bool> = BTreeMap::new();
@@ -220,6 +224,15 @@ impl FilesInTransit {
             }
         }
         (!waits.is_empty()).then_some(EndFileWaits { waits, at: clock.at })
+    }
+
+    /// True if no store takes the checkpoint of the job's last attempt, and the job would wait for it.
+    fn is_stuck(&self, now: Instant, state: &State, id: JobId) -> bool {
+        let Some(attempt) = state.jobs.get(&id).and_then(|job| job.attempts.last()) else {
+            return false;
+        };
+        let blocked = self.blocked(now, id, attempt.epoch);
+        blocked.is_some_and(|it| !it.lacks_checkpoint) && !has_lost_node(attempt)
     }
 
     /// The jobs that wait for a checkpoint or for earlier outputs that a living holder has.

@@ -252,6 +252,7 @@ impl super::Files {
         FileLocations {
             guest_limits: self.in_transit.guest_limits(),
             at_peers: self.at_peers.clone(),
+            unstored: self.in_transit.unstored.clone(),
             ..self.stores.locations()
         }
     }

@@ -9,9 +9,9 @@ use federation_state::apply::address;
 use federation_state::command::{ClearPeerSuspicion, Command, RecordPeer, RecordProofs};
 use federation_state::rules::{data_sets, peer_proofs, sessions};
 use federation_state::state::{JobPhase, Peer, State};
-use specs::id::{JobId, Revision, SiteId};
+use specs::id::{JobId, SiteId};
 use specs::signals::{PRICES_MAX, SiteCosts};
-use specs::unit::{GpuCount, Instant, Millis, Timestamp};
+use specs::unit::{GpuCount, Instant, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::peer::{
@@ -143,10 +143,6 @@ impl TrackedHost {
 
     pub(super) fn silent_since(&self, reign: Instant) -> Instant {
         self.heartbeat.silent_since(reign)
-    }
-
-    pub(super) fn suspected_for(&mut self, now: Instant, suspicion: Revision) -> Millis {
-        self.heartbeat.suspected_for(now, suspicion)
     }
 
     pub(crate) fn heard(&self) -> Option<Instant> {

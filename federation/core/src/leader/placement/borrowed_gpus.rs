@@ -24,7 +24,7 @@ use specs::wire::peer::{LoanSlot, Slot};
 use super::capacity_index::number;
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
 use super::node_caches::PreferredNodes;
-use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::claims::RepairClaim;
 
 /// How long a proof must remain valid after the plan.
 const PROOF_MARGIN_MILLIS: u64 = 10_000;

@@ -42,8 +42,6 @@ use node_load::NodeLoad;
 const UNMIXED: AttributeIndex = AttributeIndex(0);
 /// The attribute of nodes that separate networks.
 const SEPARATING: AttributeIndex = AttributeIndex(u32::MAX - 1);
-/// The only class of the index for jobs without GPUs. It does not leave the planner.
-const NO_GPUS: &str = "none";
 
 /// The nodes of a site, indexed by their free resources. A node with GPUs of several classes has
 /// one index entry per class.
@@ -80,6 +78,11 @@ struct NodeEntries {
     /// True if the node and all of its GPUs are usable.
     is_whole: bool,
     shapes: Vec<(NodeIndex, NodeShape)>,
+}
+
+/// The class that stands for the room for jobs without GPUs.
+pub(crate) fn no_gpus() -> GpuClass {
+    GpuClass::new("none").expect("the constant is a valid class")
 }
 
 impl Capacity {
@@ -203,7 +206,7 @@ impl Capacity {
         if node.gpus.is_empty() {
             shape.attributes.push(UNMIXED);
         }
-        let class = self.intern_class(&NO_GPUS.parse().expect("the constant is a valid class"));
+        let class = self.intern_class(&no_gpus());
         NodeShape { class, cpu_milli: facts.cpu_milli, memory_mib: facts.memory_mib, ..shape }
     }
 

@@ -9,7 +9,7 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use federation_state::rules::cpu_jobs;
+use federation_state::rules::reservation::could_hold_part;
 use federation_state::state::{Job, State};
 use specs::id::{GpuClass, JobId};
 use specs::unit::{Millis, Timestamp};
@@ -18,6 +18,7 @@ use super::capacity::Capacity;
 use super::capacity::proof_filter::UnprovenGpus;
 use super::pending_jobs::{PendingJob, Request};
 use super::plan::{Decision, Planner};
+use crate::leader::queue::claims::{ClaimKind, Claims};
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_networks;
 
@@ -81,7 +82,7 @@ impl<'a> DryRun<'a> {
     pub(crate) fn decide(&mut self) -> Decision {
         let mut view = self.capacity.plan_view(self.state);
         let mut planner = Planner::new(self.state, &self.inputs, &mut view);
-        for holder in holders_before(self.state, &self.inputs, self.job) {
+        for holder in holders_before(self.state, &self.inputs.claims, self.job) {
             planner.hold_nodes(holder);
         }
         planner.place(Request { job: self.job, pending: &self.pending })
@@ -105,13 +106,22 @@ impl<'a> DryRun<'a> {
         if !self.fits(RulesUpTo::Reservations, closed, None) {
             return HomeBlocker::Reserved { time_limit };
         }
-        let holders = holders_before(self.state, &self.inputs, self.job);
-        let repairing =
-            self.inputs.repairs_at_home().filter_map(|claim| self.state.jobs.get(&claim.job));
+        let mut holders = holders_before(self.state, &self.inputs.claims, self.job);
+        // Prefer an owner whose nodes the job could use.
+        holders.sort_by_cached_key(|holder| {
+            let ids = self.inputs.claims.of_job(*holder).flat_map(|claim| &claim.nodes);
+            let mut nodes = ids.filter_map(|id| self.state.nodes.get(id));
+            !nodes.any(|node| could_hold_part(node, &self.pending.spec))
+        });
+        let repairing = self
+            .inputs
+            .claims
+            .repairs_at_home()
+            .filter_map(|claim| self.state.jobs.get(&claim.job));
         let repairing =
             repairing.filter(|job| job.id != self.job.id && !job.cancel).map(|job| job.id);
         let networks =
-            held_networks::against(self.state, &self.inputs, self.job.spec.is_cpu_only());
+            held_networks::against(self.state, &self.inputs.claims, self.job.spec.is_cpu_only());
         let networks = networks.iter().map(|hold| hold.job).filter(|id| *id != self.job.id);
         let holder = repairing.chain(holders).chain(networks).next().unwrap_or(self.job.id);
         HomeBlocker::Held { holder, time_limit }
@@ -139,15 +149,11 @@ impl<'a> DryRun<'a> {
         };
         let mut inputs = self.inputs.clone();
         if rules < RulesUpTo::HeldNodes {
-            inputs.repairs = Arc::default();
-            inputs.claims.clear();
-            inputs.cpu_claims.clear();
-            inputs.hold = None;
-            inputs.cpu_hold = None;
+            inputs.claims = Claims::default();
         }
         let mut planner = Planner::new(self.state, &inputs, &mut view);
         if rules == RulesUpTo::HeldNodes {
-            for holder in holders_before(self.state, &self.inputs, &job) {
+            for holder in holders_before(self.state, &self.inputs.claims, &job) {
                 planner.hold_nodes(holder);
             }
         }
@@ -159,8 +165,8 @@ impl<'a> DryRun<'a> {
     /// nodes are needed. None if no limit helps.
     fn longest_fitting_limit(&mut self, closed: &[GpuClass]) -> Option<Millis> {
         let at = self.inputs.at;
-        let hold = self.inputs.hold.as_ref().and_then(|hold| hold.starts_at);
-        let starts = self.state.reservations.values().map(|it| it.start).chain(hold);
+        let claimed = self.inputs.claims.of_kind(ClaimKind::Backfill).filter_map(|it| it.ends_at);
+        let starts = self.state.reservations.values().map(|it| it.start).chain(claimed);
         let starts: BTreeSet<Timestamp> = starts.filter(|start| *start > at).collect();
         let spec = self.pending.spec.clone();
         let current = if spec.time_limit > Millis::ZERO { spec.time_limit.0 } else { u64::MAX };
@@ -174,21 +180,11 @@ impl<'a> DryRun<'a> {
     }
 }
 
-/// The jobs before `job` for which nodes are held or being cleared, and kept from it.
-fn holders_before(state: &State, inputs: &FairShareInputs, job: &Job) -> Vec<JobId> {
-    if inputs.repair_of(job.id).is_some() {
-        return Vec::new();
-    }
-    if !job.spec.is_cpu_only() {
-        return inputs.gpu_holders().take_while(|holder| *holder != job.id).collect();
-    }
-    let claims = inputs.claims.iter().map(|claim| (claim.job, &claim.nodes));
-    let held = claims.chain(inputs.hold.iter().map(|hold| (hold.job, &hold.nodes)));
-    let delayed = held.filter(|(holder, nodes)| {
-        let Some(spec) = state.jobs.get(holder).map(Job::spec) else { return false };
-        let mut nodes = nodes.iter().filter_map(|id| state.nodes.get(id));
-        nodes.any(|node| cpu_jobs::can_delay(node, &spec))
-    });
-    let cpu_holder = inputs.cpu_hold.as_ref().map(|hold| hold.job).filter(|id| *id != job.id);
-    delayed.map(|(holder, _)| holder).chain(cpu_holder).collect()
+/// The jobs that keep whole nodes from `job`.
+fn holders_before(state: &State, claims: &Claims, job: &Job) -> Vec<JobId> {
+    let is_cpu_only = job.spec.is_cpu_only();
+    let of_gpu_jobs = claims.on_whole_nodes().filter(|it| is_cpu_only && it.bars_cpu_jobs(state));
+    let alike =
+        claims.before(job).filter(|it| it.has_whole_nodes() && it.is_cpu_only == is_cpu_only);
+    of_gpu_jobs.chain(alike).map(|claim| claim.job).collect()
 }

@@ -171,6 +171,7 @@ pub(crate) fn feasible_nodes<'a>(
     nodes: &[&'a Node],
     view: NodeView<'_>,
 ) -> Result<Vec<&'a Node>, UnmetRule> {
+    let nodes: &Vec<&Node> = &nodes.iter().copied().filter(|it| !spec.excludes(&it.id)).collect();
     if spec.is_cpu_only() {
         return feasible_without_gpus(spec, nodes, view);
     }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use federation_state::rules::files::inputs::start_files;
 use federation_state::rules::files::stores::takes_new_files;
 use federation_state::state::{Job, State};
-use specs::id::{SiteId, StoreId};
+use specs::id::{JobId, SiteId, StoreId};
 use specs::job::JobSpec;
 use specs::job::files::{Folder, FolderId};
 use specs::wire::parts::StartFiles;
@@ -27,6 +27,8 @@ pub(crate) struct FileLocations {
     pub gaps: BTreeMap<SiteId, BTreeMap<FolderId, u64>>,
     /// The most space that the stores of each peer give to the inputs of guests, if it is known.
     pub guest_limits: BTreeMap<SiteId, u64>,
+    /// The jobs whose next attempt would wait for a checkpoint that no store takes.
+    pub unstored: BTreeSet<JobId>,
 }
 
 impl FileLocations {

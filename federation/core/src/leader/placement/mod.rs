@@ -21,3 +21,4 @@ pub mod score;
 pub(crate) mod shapes;
 pub(crate) mod sites;
 pub(crate) mod spill;
+pub(crate) mod start_check;

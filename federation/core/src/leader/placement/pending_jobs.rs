@@ -47,7 +47,8 @@ pub(crate) struct PendingJob {
     pub charge: Charge,
     /// See [`ask_of`].
     pub ask: Arc<[u8]>,
-    /// The nodes that the last plan excluded: they have refused the job, or exceed its quota.
+    /// The nodes that the last plan excluded: the job names them, they have refused it, or they
+    /// exceed its quota.
     pub excluded: Vec<NodeId>,
     /// The largest first. Empty in a dry run.
     pub large_inputs: Vec<KeyedInput>,
@@ -252,6 +253,9 @@ pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     put_present(&spec.needs, 5, &mut bytes);
     for need in &spec.data {
         put_present(need, 6, &mut bytes);
+    }
+    for node in &spec.excluded_nodes {
+        put_present(node, 2001, &mut bytes);
     }
     if spec.takes_all_gpus() {
         put_present(&true, 600, &mut bytes);

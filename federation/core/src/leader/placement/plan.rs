@@ -18,7 +18,7 @@ pub(crate) mod peer_sites;
 mod sizes;
 
 use alloc::borrow::Cow;
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use federation_state::command::{Assignment, AssignmentPlace, LeasePlan};
@@ -36,9 +36,10 @@ use super::capacity::plan_view::{AskKey, NodeFilter, PlanView, Pool};
 use super::pending_jobs::{PendingJobs, Request};
 use super::shapes::Reshapes;
 use super::sites::Sites;
+use super::start_check::StartObstacle;
+use crate::leader::queue::claims::{ClaimKind, RepairClaim};
 use crate::leader::queue::fair_share::{FairShareInputs, FairShareQueue};
 use crate::leader::queue::held_networks;
-use crate::leader::queue::held_nodes::RepairClaim;
 use crate::leader::queue::job_groups::{GroupId, JobGroups};
 use home_site::{excluded_nodes, hold_nodes};
 use large_inputs::InputRules;
@@ -62,7 +63,7 @@ pub(crate) struct Plan {
     pub reshapes: Reshapes,
     /// Jobs with GPUs that wait for capacity, in queue order.
     pub waiting: Vec<JobId>,
-    /// The same for jobs without GPUs. Nothing is preempted, reclaimed or borrowed for them.
+    /// The same for jobs without GPUs. Nothing is borrowed for them.
     pub waiting_cpu_jobs: Vec<JobId>,
     /// This site or one of its hosts has an engine.
     pub has_engines: bool,
@@ -75,7 +76,7 @@ pub(crate) struct Plan {
     /// Waiting jobs that are about to be granted GPUs at a peer. They need no preemption.
     pub spilling_soon: Vec<JobId>,
     /// The nodes with GPUs for jobs that are still stopping at peers.
-    pub set_aside: Vec<NodeId>,
+    pub set_aside: BTreeMap<JobId, Vec<NodeId>>,
     /// The waiting times of jobs whose first attempt is placed here.
     pub waited: Vec<WaitSample>,
     /// True if the plan did not reach every queued job.
@@ -139,13 +140,12 @@ pub(crate) fn plan(
     while !plan.is_full()
         && let Some(job) = queue.next()
     {
-        if inputs.repair_of(job.id).is_some() && !is_due(state, job, inputs.at) {
+        // The owner of a claim may still be stopping, or wait for its checkpoint.
+        if !is_due(state, job, inputs.at) {
             planner.hold_quota(job);
-            continue;
-        }
-        // A job that returns from a peer is still stopping there, or waits for its checkpoint.
-        if !job.is_queued() || state.is_blocked(job) {
-            plan.set_aside.extend(planner.set_aside(job));
+            if inputs.claims.repair_of(job.id).is_none() {
+                plan.set_aside.insert(job.id, planner.set_aside(job));
+            }
             continue;
         }
         if planner.skips_for_yield(job) {
@@ -175,7 +175,7 @@ pub(crate) fn plan(
             // These jobs do not wait for shared capacity, so no node is held, cleared or withheld
             // from peers for them.
             Decision::Wait(WaitReason::OverQuota(limit)) => queue.bar(&limit),
-            Decision::Wait(WaitReason::NoCapacityInReservation { .. } | WaitReason::NoStore) => {}
+            Decision::Wait(WaitReason::NoCapacityInReservation { .. } | WaitReason::NotReady) => {}
             Decision::Wait(WaitReason::NoCapacity { excluded, spill, .. }) => {
                 plan.wait(request, spill.as_ref(), inputs.at);
                 if skips_group(state, inputs, request, &excluded, spill.as_ref()) {
@@ -241,8 +241,8 @@ pub(crate) enum Decision {
 pub(crate) enum WaitReason {
     /// The quota of its account or array allows no class that the job can use.
     OverQuota(QuotaExceeded),
-    /// No store that has its files is up.
-    NoStore,
+    /// It has another [`StartObstacle`].
+    NotReady,
     /// The job names a reservation that has not begun or has no room.
     NoCapacityInReservation { closed: Vec<GpuClass> },
     /// The job fits neither at home nor into a grant that it may use now.
@@ -282,12 +282,12 @@ impl<'a, 'view> Planner<'a, 'view> {
         inputs: &'a FairShareInputs,
         capacity: &'a mut PlanView<'view>,
     ) -> Self {
-        for hold in held_networks::against(state, inputs, capacity.is_for_cpu_jobs()) {
+        for hold in held_networks::against(state, &inputs.claims, capacity.is_for_cpu_jobs()) {
             capacity.hold_networks(&hold.nodes, &hold.user);
         }
         let quota_taken = PlannedUse::default();
-        let repairs = inputs.repairs_at_home().collect();
-        capacity.hold_claims(state, inputs.repairs_at_home());
+        let repairs = inputs.claims.repairs_at_home().collect();
+        capacity.hold_claims(state, inputs.claims.repairs_at_home());
         Self {
             state,
             inputs,
@@ -309,8 +309,8 @@ impl<'a, 'view> Planner<'a, 'view> {
         capacity: &'a mut PlanView<'view>,
     ) -> Self {
         let mut planner = Self::new(state, inputs, capacity);
-        for holder in inputs.gpu_holders() {
-            planner.hold_nodes(holder);
+        for claim in inputs.claims.on_whole_nodes() {
+            planner.hold_nodes(claim.job);
         }
         planner
     }
@@ -327,13 +327,13 @@ impl<'a, 'view> Planner<'a, 'view> {
     /// Allocates GPUs to the job, or returns the reason why it waits.
     pub(crate) fn place(&mut self, request: Request<'_>) -> Decision {
         let Request { job, pending } = request;
-        if pending.spec.files.is_some() && !self.inputs.files.are_at_home(self.state, job) {
-            self.hold_nodes(job.id);
-            return Decision::Wait(WaitReason::NoStore);
-        }
-        let key = match self.quota_taken.closed_inside(self.state, &pending.charge, &pending.spec) {
+        let check = self.inputs.start_check(self.state);
+        let key = match check.of_queued(job, &pending.spec, &pending.charge, &self.quota_taken) {
             Ok(closed) => pending.key(closed),
-            Err(limit) => {
+            Err(StartObstacle::Blocked | StartObstacle::NoSpace | StartObstacle::NoStore) => {
+                return Decision::Wait(WaitReason::NotReady);
+            }
+            Err(StartObstacle::OverQuota(limit)) => {
                 if let Some(start) = self.place_with_other_shape(request) {
                     return start;
                 }
@@ -378,8 +378,8 @@ impl<'a, 'view> Planner<'a, 'view> {
                 return Decision::Wait(WaitReason::OverQuota(limit));
             }
         };
-        let stays =
-            self.inputs.recalling.contains(&job.id) || self.size_after_burn_ins(request).is_some();
+        let is_recalling = self.inputs.claims.get(job.id, ClaimKind::Recall).is_some();
+        let stays = is_recalling || self.size_after_burn_ins(request).is_some();
         let peers = self.peers.as_mut().filter(|_| !stays);
         let at_peer =
             peers.map(|peers| peers.place(request, &key, self.capacity, &self.quota_taken));
@@ -392,7 +392,7 @@ impl<'a, 'view> Planner<'a, 'view> {
         };
         let avoided =
             excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at);
-        let excluded = quota.excluded_with(avoided);
+        let excluded = quota.excluded_with(&request.pending.spec, &avoided);
         self.hold_nodes(job.id);
         // At a peer, the job would hold only its request.
         if let Some(limit) = quota.exceeded
@@ -423,9 +423,8 @@ impl<'a, 'view> Planner<'a, 'view> {
             }
             Some(PeerDecision::Wait(timer)) => {
                 // A pool for short jobs would not have the job's own allocation.
-                if let Some(hold) = self.inputs.hold.as_ref().filter(|it| it.job == request.job.id)
-                {
-                    self.capacity.move_to(self.state, Pool::Withheld, &hold.nodes);
+                if let Some(claim) = self.inputs.claims.get(request.job.id, ClaimKind::Backfill) {
+                    self.capacity.move_to(self.state, Pool::Withheld, &claim.nodes);
                 }
                 Decision::Wait(WaitReason::NoCapacity {
                     closed: key.closed,
@@ -437,16 +436,24 @@ impl<'a, 'view> Planner<'a, 'view> {
         }
     }
 
-    /// Allocates GPUs for a job that is still stopping at a peer, so that later jobs leave room.
+    /// Allocates GPUs and quota for a job that returns from a peer, so that later jobs leave room.
     fn set_aside(&mut self, job: &Job) -> Vec<NodeId> {
-        let filter = NodeFilter { closed: &[], excluded: &[] };
-        let place = self.capacity.take(&claimed_spec(job), filter, self.inputs.at);
-        place.into_iter().flat_map(|(_, parts)| parts).map(|part| part.node).collect()
+        let spec = claimed_spec(job);
+        let claimed = self.inputs.claims.on_whole_nodes().flat_map(|claim| &claim.nodes);
+        let excluded: Vec<NodeId> = claimed.chain(&spec.excluded_nodes).cloned().collect();
+        let filter = NodeFilter { closed: &[], excluded: &excluded };
+        let Some((class, parts)) = self.capacity.take(&spec, filter, self.inputs.at) else {
+            return Vec::new();
+        };
+        if job.is_queued() {
+            self.quota_taken.take(&Charge::new(job, &spec, Some(class)));
+        }
+        parts.into_iter().map(|part| part.node).collect()
     }
 
     /// See [`hold_nodes`].
     pub(crate) fn hold_nodes(&mut self, job: JobId) {
-        hold_nodes(self.state, self.inputs, self.capacity, job);
+        hold_nodes(self.state, &self.inputs.claims, self.capacity, job);
     }
 
     fn start(&mut self, request: Request<'_>, class: GpuClass, place: AssignmentPlace) -> Decision {

@@ -2,11 +2,14 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use federation_state::rules::fits;
+use federation_state::state::Job;
 use specs::id::NodeId;
 use specs::job::{Colocation, TopologyLevel};
-use specs::wire::agent::NodeFacts;
+use specs::unit::Timestamp;
+use specs::wire::agent::{Cause, NodeFacts};
 
 /// A node that could run one rank of the gang.
 #[derive(Debug, Clone, Copy)]
@@ -17,6 +20,14 @@ pub(crate) struct RankCandidate<'a> {
     pub delay: u64,
     /// The GPUs that are not available yet. Decides between equal delays.
     pub lacking_gpus: u32,
+    pub risk: NodeRisk,
+}
+
+/// The signs that a rank would fail on a node. Lower is better.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NodeRisk {
+    /// See [`repeated_stalls`].
+    pub stalls: u32,
     /// The node is known to fail much more often than its fleet.
     pub is_offender: bool,
 }
@@ -30,21 +41,44 @@ impl<'a> RankCandidate<'a> {
     }
 }
 
+/// How often each node has taken part in the stalls of a queued job, if its last attempt has stalled
+/// again without a checkpoint. No check has found the node that hangs, so all are suspect.
+pub(crate) fn repeated_stalls(job: &Job) -> BTreeMap<&NodeId, u32> {
+    let mut counts = BTreeMap::new();
+    let mut stalls = 0;
+    let started = job.attempts.iter().rev().filter(|it| it.started_at != Timestamp::ZERO);
+    for attempt in started.take_while(|it| Some(&it.host) == job.attempts.last().map(|it| &it.host))
+    {
+        let stall = attempt.outcome.as_ref().filter(|it| it.cause() == Some(Cause::Stalled));
+        let Some(stall) = stall else { break };
+        stalls += 1;
+        attempt.nodes.iter().for_each(|node| *counts.entry(node).or_default() += 1);
+        if stall.saved_at != Timestamp::ZERO && !stall.is_saved_after_stall {
+            break;
+        }
+    }
+    if stalls > 1 && job.is_queued() { counts } else { BTreeMap::new() }
+}
+
 /// Fills the empty ranks with the best spares. A rank stays empty if no spare suits it. The
-/// remaining free spares replace repeat offenders.
+/// remaining free spares replace riskier nodes, the riskiest first.
 pub(crate) fn fill<'a>(
     ranks: &mut [Option<RankCandidate<'a>>],
     mut spares: Vec<RankCandidate<'a>>,
     together: Option<&Colocation>,
 ) {
-    spares.sort_by_key(|spare| (spare.delay, spare.lacking_gpus, spare.is_offender, spare.node));
+    spares.sort_by_key(|spare| (spare.delay, spare.lacking_gpus, spare.risk, spare.node));
     fill_groups(ranks, &mut spares, together);
-    spares.retain(|spare| spare.delay == 0 && spare.lacking_gpus == 0 && !spare.is_offender);
-    for rank in ranks.iter_mut().flatten().filter(|rank| rank.is_offender) {
-        let nearby = spares.iter().position(|spare| {
-            together.is_none_or(|it| spare.place(it.level) == rank.place(it.level))
+    spares.retain(|spare| spare.delay == 0 && spare.lacking_gpus == 0);
+    let risky = ranks.iter_mut().flatten().filter(|rank| rank.risk != NodeRisk::default());
+    let mut risky: Vec<_> = risky.collect();
+    risky.sort_by_key(|rank| Reverse(rank.risk));
+    for rank in risky {
+        let better = spares.iter().position(|spare| {
+            spare.risk < rank.risk
+                && together.is_none_or(|it| spare.place(it.level) == rank.place(it.level))
         });
-        if let Some(position) = nearby {
+        if let Some(position) = better {
             *rank = spares.remove(position);
         }
     }

@@ -1,35 +1,41 @@
-//! Backfill holds nodes for a job that smaller jobs would otherwise starve.
+//! Backfill claims nodes for the jobs that smaller jobs would otherwise starve.
 //!
-//! The first job in the queue that waits for capacity here holds the nodes that are forecast to be
-//! free soonest. Until then, only jobs whose time limit ends before the forecast start run on them
-//! (Lifka, *The ANL/IBM SP Scheduling System*, 1995). Time limits are optional. Without one, the
-//! forecast uses the account's usual run time, and the job itself never starts on held nodes.
+//! A job that waits for capacity here claims the nodes that are forecast to be free soonest. Until
+//! then, a later job runs on them only if its time limit ends before the forecast start (Lifka, *The
+//! ANL/IBM SP Scheduling System*, 1995). Time limits are optional. Without one, the forecast uses
+//! the account's usual run time, and the job itself never starts on claimed nodes.
+//!
+//! Jobs choose by priority, each among the nodes that the earlier ones have left. Within a priority,
+//! only the first of the jobs that compete for a GPU class claims nodes of it: with a claim for
+//! each job, more GPUs would idle.
 //!
 //! A job without a forecast start is skipped until it has waited longer than the site's patience.
-//! Then it holds nodes anyway: one job at a time, the longest wait first. Nodes with a service or
-//! an interactive job that has no forecast end are never held.
-//!
-//! Jobs without GPUs have a second [`Backfill`], whose hold applies only among them.
+//! Then it comes first within its priority, the longest wait first. Nodes with a service or an
+//! interactive job that has no forecast end are never claimed.
 //!
 //! # Invariants
-//! * Holds are not in the log. A lost or wrong hold costs only time.
-//! * A job that starts on held nodes ends before the forecast start, if it obeys its time limit.
-//! * Nodes are scanned only to choose a hold, which begins at most once per [`CHOICE_INTERVAL`].
-//!   One poll scans at most [`SCANNED_MAX`] nodes, so a choice at a large site takes several polls.
+//! * Two jobs with GPUs never claim the same node here, and neither do two jobs without.
+//! * A job that starts on claimed nodes ends before the forecast start, if it obeys its time limit.
+//! * Nodes are scanned at most once per [`CHOICE_INTERVAL`] and job. One poll scans at most
+//!   [`SCANNED_MAX`] nodes, so a choice at a large site takes several polls.
 
 pub(crate) mod node_scan;
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use core::task::Poll;
 
-use federation_state::rules::quota::PlannedUse;
-use federation_state::rules::{self, fits};
-use federation_state::state::State;
-use specs::id::{JobId, NodeId};
+use federation_state::rules::reservation::could_hold_part;
+use federation_state::rules::{fits, host_network};
+use federation_state::state::{Job, State};
+use specs::id::{GpuClass, JobId, NodeId};
+use specs::job::{FEATURE_PREFIX, JobSpec};
 use specs::unit::{Instant, Millis, Timestamp};
 
-use super::held_nodes::{BackfillHold, PendingPreemption};
+use super::claims::{Claim, ClaimKind, ClaimReason, Claims};
+use crate::leader::indexes::Indexes;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
 use crate::leader::placement::plan::is_due;
@@ -41,244 +47,247 @@ pub(crate) const PATIENCE: Millis = Millis(600_000);
 const CHOICE_INTERVAL: Millis = Millis(1_000);
 /// The maximum number of nodes that one poll of the leader scans. That takes a few milliseconds.
 const SCANNED_MAX: usize = 2_048;
-/// The maximum number of candidates of each kind. The first for which nodes are found holds them.
-const CANDIDATES_MAX: usize = 4;
+/// The most candidates with one [`Competition`], among the overdue jobs and among all.
+const RIVALS_MAX: usize = 4;
+/// The most candidates of one choice, and so the most claims.
+const CANDIDATES_MAX: usize = 64;
 
-/// The time by which time limits free the held nodes; none if a job that has to end first has no
-/// limit. Unlike [`BackfillHold::starts_at`], this is not an estimate.
-pub(crate) fn latest_start(state: &State, hold: &BackfillHold, at: Timestamp) -> Option<Timestamp> {
-    let scan = NodeScan::new(state, state.jobs.get(&hold.job)?, BTreeSet::new())?;
-    scan.latest_start(state, at, &hold.nodes)
+/// The time by which time limits free the claimed nodes; none if a job that has to end first has no
+/// limit. Unlike the claim's end, this is not an estimate.
+pub(crate) fn latest_start(state: &State, claim: &Claim, at: Timestamp) -> Option<Timestamp> {
+    let scan = NodeScan::new(state, state.jobs.get(&claim.job)?, BTreeSet::new(), &[])?;
+    scan.latest_start(state, at, &claim.nodes)
 }
 
-/// The nodes that a job cannot hold.
-pub(crate) struct BarredNodes<'a> {
-    pub jobs: &'a PendingJobs,
-    /// GPUs that a preemption frees belong to the job that claimed them.
-    pub claims: &'a [PendingPreemption],
-    /// Nodes with GPUs for jobs that return from peers.
-    pub set_aside: &'a [NodeId],
-}
-
-impl BarredNodes<'_> {
-    fn of(&self, job: JobId) -> BTreeSet<NodeId> {
-        let claimed = self.claims.iter().flat_map(|claim| &claim.nodes);
-        self.jobs.excluded(job).iter().chain(claimed).chain(self.set_aside).cloned().collect()
-    }
-}
-
-/// The leader's current hold, and the candidates for the next one.
+/// The candidates for backfill claims, and the choice among them.
 #[derive(Debug, Clone)]
 pub(crate) struct Backfill {
     pub(crate) patience: Millis,
-    hold: Option<BackfillHold>,
-    /// Candidates from the last plan that have waited longer than `patience`, the longest first.
-    overdue: Vec<JobId>,
-    /// Candidates from the last plan in queue order, one per distinct request.
-    next: Vec<JobId>,
-    /// All jobs that wait for capacity, in queue order.
-    waiting: Vec<JobId>,
-    chosen_at: Option<Instant>,
+    /// From the last plan: the overdue jobs by their wait, then jobs in queue order.
+    candidates: Vec<Candidate>,
+    scanned_at: Option<Instant>,
     /// The choice in progress.
     choice: Option<NodeChoice>,
 }
 
-impl Default for Backfill {
-    fn default() -> Self {
-        Self {
-            patience: PATIENCE,
-            hold: None,
-            overdue: Vec::new(),
-            next: Vec::new(),
-            waiting: Vec::new(),
-            chosen_at: None,
-            choice: None,
-        }
-    }
+/// The inputs of a choice.
+#[derive(Clone, Copy)]
+pub(crate) struct BackfillInputs<'a> {
+    pub state: &'a State,
+    pub capacity: &'a Capacity,
+    pub jobs: &'a PendingJobs,
 }
 
-impl Backfill {
-    pub(crate) fn hold(&self) -> Option<&BackfillHold> {
-        self.hold.as_ref()
-    }
-
-    /// The job's position among the jobs that wait for capacity; none if it is not one of them.
-    pub(crate) fn position(&self, job: JobId) -> Option<usize> {
-        self.waiting.iter().position(|id| *id == job)
-    }
-
-    /// Drops the jobs that have a claim. They need no hold.
-    pub(crate) fn drop_claimed(&mut self, claimants: impl Iterator<Item = JobId>) {
-        for job in claimants {
-            self.hold.take_if(|hold| hold.job == job);
-            self.overdue.retain(|id| *id != job);
-            self.next.retain(|id| *id != job);
-        }
-    }
-
-    /// Before a plan, confirms the current hold or continues to choose another.
-    pub(crate) fn review(
-        &mut self,
-        now: Instant,
-        at: Timestamp,
-        state: &State,
-        barred: &BarredNodes<'_>,
-    ) {
-        self.hold.take_if(|hold| !is_needed(hold, at, state));
-        // The rules of reservations decide about nodes that an operator has reserved meanwhile.
-        self.hold
-            .take_if(|hold| hold.nodes.iter().any(|id| rules::reservation::is_reserved(state, id)));
-        let is_valid = self.hold.as_ref().is_some_and(|hold| {
-            hold.starts_at.is_none_or(|starts_at| at <= starts_at)
-                && may_start(hold, at, state, barred)
-                && (hold.is_overdue || (self.overdue.is_empty() && !self.is_outranked(state, hold)))
-        });
-        if is_valid {
-            self.choice = None;
-            return;
-        }
-        if self.choice.is_none() {
-            self.choice = self.begin_choice(now, at, state);
-        }
-        if let Some(choice) = &mut self.choice
-            && let Poll::Ready(chosen) = choice.resume(state, barred, SCANNED_MAX)
-        {
-            self.hold = chosen;
-            self.choice = None;
-        }
-    }
-
-    /// None if the last choice was too recent, or if there is no candidate.
-    fn begin_choice(&mut self, now: Instant, at: Timestamp, state: &State) -> Option<NodeChoice> {
-        if self.chosen_at.is_some_and(|chosen| now.since(chosen) < CHOICE_INTERVAL) {
-            return None;
-        }
-        // The current holder comes first, unless another job is overdue and the holder is not.
-        let holder = self.hold.as_ref().filter(|hold| !self.is_outranked(state, hold));
-        let holder = holder.map(|hold| Candidate { job: hold.job, is_overdue: hold.is_overdue });
-        let mut candidates = VecDeque::new();
-        candidates.extend(holder.filter(|holder| holder.is_overdue));
-        candidates.extend(self.overdue.iter().map(|&job| Candidate { job, is_overdue: true }));
-        candidates.extend(holder);
-        candidates.extend(self.next.iter().map(|&job| Candidate { job, is_overdue: false }));
-        if candidates.is_empty() {
-            self.hold = None;
-            return None;
-        }
-        self.chosen_at = Some(now);
-        Some(NodeChoice { at, candidates, scan: None })
-    }
-
-    /// True if a job of higher priority waits, and the holder is not overdue.
-    fn is_outranked(&self, state: &State, hold: &BackfillHold) -> bool {
-        let next = self.next.first().and_then(|id| state.jobs.get(id));
-        let (Some(next), Some(holder)) = (next, state.jobs.get(&hold.job)) else { return false };
-        !hold.is_overdue && next.queue_key().rank < holder.queue_key().rank
-    }
-
-    /// After a plan, records the jobs that wait for capacity and picks the candidates.
-    pub(crate) fn record_waiting(
-        &mut self,
-        now: Instant,
-        state: &State,
-        capacity: &Capacity,
-        waiting: Vec<JobId>,
-        pending_jobs: &PendingJobs,
-    ) {
-        let holder = self.hold.as_ref().map(|hold| hold.job);
-        let others = waiting.iter().filter(|id| Some(**id) != holder);
-        let others = others.filter_map(|id| Some((*id, pending_jobs.get(*id)?)));
-        let mut asks = BTreeSet::new();
-        let distinct = others.clone().filter(|(_, pending)| asks.insert(&pending.ask));
-        self.next = first_candidates(state, capacity, distinct);
-        let mut overdue: Vec<(JobId, &PendingJob)> = others
-            .filter(|(id, it)| now.since(it.queued_since(state, *id)) >= self.patience)
-            .collect();
-        overdue.sort_unstable_by_key(|(id, pending)| (pending.queued_since(state, *id), *id));
-        self.overdue = first_candidates(state, capacity, overdue.into_iter());
-        self.waiting = waiting;
-        // The forecast of a job without GPUs fails whenever a job with GPUs takes a network.
-        if let Some(hold) = self.hold.as_mut().filter(|_| rules::host_network::applies(state))
-            && let Some(pending) = pending_jobs.get(hold.job)
-            && pending.spec.is_cpu_only()
-            && pending.spec.uses_host_network()
-        {
-            hold.is_overdue |= now.since(pending.queued_since(state, hold.job)) >= self.patience;
-        }
-    }
-}
-
-/// The first few of the jobs that this site could ever run.
-fn first_candidates<'a>(
-    state: &State,
-    capacity: &Capacity,
-    jobs: impl Iterator<Item = (JobId, &'a PendingJob)>,
-) -> Vec<JobId> {
-    jobs.filter(|(_, job)| fits::may_be_here(state, &job.spec) && capacity.could_hold(&job.spec))
-        .map(|(id, _)| id)
-        .take(CANDIDATES_MAX)
-        .collect()
-}
-
-/// True if the holder still waits for capacity, rather than for its quota, its files or its next
-/// attempt. A plan holds nodes only for jobs that it visits.
-fn is_needed(hold: &BackfillHold, at: Timestamp, state: &State) -> bool {
-    state.jobs.get(&hold.job).is_some_and(|job| {
-        is_due(state, job, at) && PlannedUse::default().closed(state, job, &job.spec()).is_ok()
-    })
-}
-
-/// True if the held nodes can still meet the job's request: proofs expire, GPUs fail and machines
-/// change.
-fn may_start(hold: &BackfillHold, at: Timestamp, state: &State, barred: &BarredNodes<'_>) -> bool {
-    let Some(job) = state.jobs.get(&hold.job) else { return false };
-    NodeScan::new(state, job, barred.of(job.id))
-        .is_some_and(|scan| scan.fits_on(state, at, &hold.nodes))
-}
-
-/// A job that might hold nodes.
+/// A job that might claim nodes.
 #[derive(Debug, Clone, Copy)]
 struct Candidate {
     job: JobId,
+    priority: u32,
     is_overdue: bool,
 }
 
-/// A choice of nodes, which may take several polls.
+/// Equal for jobs that compete for the nodes of any class that both accept.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Competition<'a> {
+    priority: u32,
+    is_cpu_only: bool,
+    attributes: Vec<(&'a String, &'a String)>,
+}
+
+/// A choice of nodes for all candidates, which may take several polls.
 #[derive(Debug, Clone)]
 struct NodeChoice {
     /// When the choice began. All forecasts are made for this time.
     at: Timestamp,
-    /// The first candidate for which nodes are found holds them.
     candidates: VecDeque<Candidate>,
     /// The unfinished scan for the first candidate.
     scan: Option<NodeScan>,
+    chosen: Vec<Claim>,
+}
+
+impl Default for Backfill {
+    fn default() -> Self {
+        Self { patience: PATIENCE, candidates: Vec::new(), scanned_at: None, choice: None }
+    }
+}
+
+impl Backfill {
+    /// Before a plan, confirms the claims or continues to choose others.
+    pub(crate) fn review(
+        &mut self,
+        now: Instant,
+        at: Timestamp,
+        inputs: BackfillInputs<'_>,
+        claims: &mut Claims,
+    ) {
+        let is_early = self.scanned_at.is_some_and(|last| now.since(last) < CHOICE_INTERVAL);
+        if is_early && self.choice.is_none() {
+            return;
+        }
+        let is_new = self.choice.is_none();
+        let mut choice = self.choice.take().unwrap_or_else(|| self.begin_choice(at, claims));
+        let mut budget = SCANNED_MAX;
+        let progress = choice.resume(inputs, claims, &mut budget);
+        if is_new && budget < SCANNED_MAX {
+            self.scanned_at = Some(now);
+        }
+        match progress {
+            Poll::Ready(()) => claims.replace(ClaimKind::Backfill, choice.chosen),
+            Poll::Pending => self.choice = Some(choice),
+        }
+    }
+
+    /// An owner stays first within its priority, unless another job is overdue and it is not.
+    fn begin_choice(&self, at: Timestamp, claims: &Claims) -> NodeChoice {
+        let owners = claims.of_kind(ClaimKind::Backfill).map(|claim| Candidate {
+            job: claim.job,
+            priority: claim.priority,
+            is_overdue: claim.is_overdue(),
+        });
+        let mut candidates: Vec<Candidate> = owners.chain(self.candidates.clone()).collect();
+        candidates.sort_by_key(|it| (Reverse(it.priority), !it.is_overdue));
+        candidates.truncate(CANDIDATES_MAX);
+        NodeChoice { at, candidates: candidates.into(), scan: None, chosen: Vec::new() }
+    }
+
+    /// After a plan, picks the candidates among the jobs that wait for capacity, in queue order.
+    pub(crate) fn record_waiting<'a>(
+        &mut self,
+        now: Instant,
+        state: &State,
+        indexes: &Indexes,
+        waiting: impl Iterator<Item = (JobId, &'a PendingJob)> + Clone,
+        claims: &Claims,
+    ) {
+        let waiting = waiting.filter(|(id, pending)| {
+            claims.of_job(*id).all(|claim| may_become_overdue(state, claim, &pending.spec))
+        });
+        let mut overdue: Vec<(JobId, &PendingJob)> = waiting.clone().collect();
+        overdue.retain(|(id, it)| now.since(it.queued_since(state, *id)) >= self.patience);
+        overdue.sort_unstable_by_key(|(id, pending)| (pending.queued_since(state, *id), *id));
+        let mut asks = BTreeSet::new();
+        let distinct = waiting.filter(|(_, it)| asks.insert((it.spec.priority, &it.ask)));
+        self.candidates = first_candidates(state, indexes, overdue.into_iter(), true);
+        self.candidates.extend(first_candidates(state, indexes, distinct, false));
+    }
+}
+
+/// The forecast of a job without GPUs fails whenever a job with GPUs takes a network. Such a job
+/// therefore becomes overdue although it has a claim, and then holds the networks too.
+fn may_become_overdue(state: &State, claim: &Claim, spec: &JobSpec) -> bool {
+    claim.is_backfill()
+        && claim.is_cpu_only
+        && spec.uses_host_network()
+        && host_network::applies(state)
+}
+
+/// For each competition and list of classes, the first few jobs that this site could ever run.
+fn first_candidates<'a>(
+    state: &State,
+    indexes: &Indexes,
+    jobs: impl Iterator<Item = (JobId, &'a PendingJob)>,
+    is_overdue: bool,
+) -> Vec<Candidate> {
+    let mut counts: BTreeMap<(Competition<'_>, &[GpuClass]), usize> = BTreeMap::new();
+    let mut candidates = Vec::new();
+    for (job, PendingJob { spec, .. }) in jobs {
+        let count = counts.entry((Competition::of(spec), &spec.gpu_classes)).or_default();
+        let capacity =
+            if spec.is_cpu_only() { indexes.cpu_capacity() } else { Some(indexes.capacity()) };
+        if *count < RIVALS_MAX
+            && fits::may_be_here(state, spec)
+            && capacity.is_some_and(|capacity| capacity.could_hold(spec))
+        {
+            *count += 1;
+            candidates.push(Candidate { job, priority: spec.priority, is_overdue });
+        }
+    }
+    candidates
+}
+
+impl<'a> Competition<'a> {
+    fn of(spec: &'a JobSpec) -> Self {
+        let attributes = spec.needs.attributes.iter();
+        let attributes = attributes.filter(|(name, _)| !name.starts_with(FEATURE_PREFIX)).collect();
+        Self { priority: spec.priority, is_cpu_only: spec.is_cpu_only(), attributes }
+    }
 }
 
 impl NodeChoice {
-    /// Scans at most `budget` nodes. The result is none if no candidate can hold nodes.
+    /// Scans at most `budget` nodes, and subtracts them from it.
     fn resume(
         &mut self,
-        state: &State,
-        barred: &BarredNodes<'_>,
-        mut budget: usize,
-    ) -> Poll<Option<BackfillHold>> {
-        while let Some(Candidate { job: id, is_overdue }) = self.candidates.front().copied() {
+        inputs: BackfillInputs<'_>,
+        claims: &Claims,
+        budget: &mut usize,
+    ) -> Poll<()> {
+        let state = inputs.state;
+        while let Some(candidate) = self.candidates.front().copied() {
             // The state may have changed since the last plan.
-            let job = state.jobs.get(&id).filter(|job| is_due(state, job, self.at));
-            let scan = self.scan.take().or_else(|| NodeScan::new(state, job?, barred.of(id)));
+            let job = state.jobs.get(&candidate.job).filter(|job| {
+                is_due(state, job, self.at)
+                    && job.spec.priority() == candidate.priority
+                    && !claims.has_caused_stop(job.id)
+            });
+            let scan = self.scan.take().or_else(|| self.begin_scan(inputs, claims, job?));
             if let (Some(job), Some(mut scan)) = (job, scan) {
-                if !scan.resume(state, self.at, &mut budget) {
+                if !scan.resume(state, self.at, budget) {
                     self.scan = Some(scan);
                     return Poll::Pending;
                 }
-                if let Some(hold) = scan.into_hold(job.id, is_overdue) {
-                    return Poll::Ready(Some(hold));
-                }
+                self.chosen.extend(scan.into_claim(job, candidate.is_overdue));
             }
             self.candidates.pop_front();
         }
-        Poll::Ready(None)
+        Poll::Ready(())
     }
+
+    /// None if the job may claim no nodes, or keeps those that it has.
+    fn begin_scan(
+        &mut self,
+        inputs: BackfillInputs<'_>,
+        claims: &Claims,
+        job: &Job,
+    ) -> Option<NodeScan> {
+        let BackfillInputs { state, capacity, jobs } = inputs;
+        let is_overdue = self.candidates.front()?.is_overdue;
+        let spec = &*jobs.get(job.id)?.spec;
+        if self.chosen.iter().any(|claim| claim.job == job.id) {
+            return None;
+        }
+        let mut taken_classes = Vec::new();
+        for rival in self.chosen.iter().filter(|claim| competes(inputs, claim, spec)) {
+            // Jobs without GPUs have no other class to turn to.
+            let ClaimReason::Backfill { class: Some(class), .. } = &rival.reason else {
+                return None;
+            };
+            taken_classes.push(class.clone());
+        }
+        if !taken_classes.is_empty() && !capacity.could_hold_except(spec, &taken_classes) {
+            return None;
+        }
+        let chosen = self.chosen.iter().filter(|other| other.is_cpu_only == spec.is_cpu_only());
+        let others = claims.iter().filter(|it| !it.is_backfill() && it.repair().is_none());
+        let claimed = chosen.chain(others).flat_map(|claim| &claim.nodes);
+        let barred: BTreeSet<NodeId> =
+            jobs.excluded(job.id).iter().chain(claimed).cloned().collect();
+        let scan = NodeScan::new(state, job, barred, &taken_classes)?;
+        // Proofs expire, GPUs fail and machines change.
+        let valid = claims.get(job.id, ClaimKind::Backfill).filter(|claim| {
+            claim.is_overdue() == is_overdue
+                && claim.ends_at.is_none_or(|ends_at| self.at <= ends_at)
+                && scan.clone().fits_on(state, self.at, &claim.nodes)
+        });
+        self.chosen.extend(valid.cloned());
+        valid.is_none().then_some(scan)
+    }
+}
+
+/// True if a job has to wait for the claim's owner, before it claims nodes of the same class.
+fn competes(inputs: BackfillInputs<'_>, claim: &Claim, spec: &JobSpec) -> bool {
+    let mut nodes = claim.nodes.iter().filter_map(|id| inputs.state.nodes.get(id));
+    inputs.jobs.get(claim.job).is_some_and(|it| Competition::of(&it.spec) == Competition::of(spec))
+        && nodes.any(|node| could_hold_part(node, spec) && !spec.excludes(&node.id))
 }
 
 #[cfg(test)]

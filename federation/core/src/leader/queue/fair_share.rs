@@ -18,7 +18,7 @@
 //! * A plan visits a bounded number of jobs. If there are more groups, each plan also visits some
 //!   of the remaining ones, so that every group is visited eventually.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -28,13 +28,15 @@ use federation_state::state::charge::{Charge, GpuUse, UseKey};
 use federation_state::state::index::QueueKey;
 use federation_state::state::{Job, State};
 use specs::id::{AccountId, GpuClass, JobId, Revision};
+use specs::job::PRIORITY_MAX;
 use specs::quota::{CPUS_PER_GPU, Limit, Quota};
 use specs::unit::{Instant, Millis, Timestamp};
 
-use super::held_nodes::{BackfillHold, PendingPreemption, RepairClaim};
+use super::claims::{Claim, ClaimKind, Claims};
 use super::job_groups::{GroupId, JobGroups};
 use super::lease_ends::FreeSoon;
 use crate::leader::placement::file_locations::FileLocations;
+use crate::leader::placement::start_check::StartCheck;
 
 /// The fixed-point value of a share of 100 %.
 const WHOLE: u64 = 1 << 20;
@@ -54,20 +56,8 @@ pub(crate) struct FairShareInputs {
     pub reign: Instant,
     /// The GPUs of each class, here and at peers.
     pub capacity: BTreeMap<GpuClass, u64>,
-    /// Their jobs come first in the queue, in this order.
-    pub repairs: Arc<[RepairClaim]>,
-    /// Preemptions in progress. Their jobs come next, in this order.
-    pub claims: Vec<PendingPreemption>,
-    /// The nodes that guests are leaving for jobs without GPUs. Only their networks are held.
-    pub cpu_claims: Vec<PendingPreemption>,
-    /// The jobs for which guests are leaving. They do not spill.
-    pub recalling: Vec<JobId>,
-    /// The nodes that backfill holds. Their job comes next.
-    pub hold: Option<BackfillHold>,
-    /// The same for a job without GPUs. These nodes are held only against other such jobs.
-    pub cpu_hold: Option<BackfillHold>,
-    /// The jobs that return from peers. They come next, also while their loans are being stopped.
-    pub returning: Vec<JobId>,
+    /// The claims as of the beginning of the round.
+    pub claims: Claims,
     /// The GPUs that become free here soon.
     pub free_soon: FreeSoon,
     pub files: Arc<FileLocations>,
@@ -79,19 +69,8 @@ pub(crate) struct FairShareInputs {
 }
 
 impl FairShareInputs {
-    pub(crate) fn repair_of(&self, job: JobId) -> Option<&RepairClaim> {
-        self.repairs.iter().find(|claim| claim.job == job)
-    }
-
-    /// The claims on this site's own nodes.
-    pub(crate) fn repairs_at_home(&self) -> impl Iterator<Item = &RepairClaim> {
-        self.repairs.iter().filter(|claim| claim.peer.is_none())
-    }
-
-    /// The jobs with GPUs for which nodes are held or being cleared, in queue order.
-    pub(crate) fn gpu_holders(&self) -> impl Iterator<Item = JobId> {
-        let claims = self.claims.iter().map(|claim| claim.job);
-        claims.chain(self.hold.as_ref().map(|hold| hold.job))
+    pub(crate) fn start_check<'a>(&'a self, state: &'a State) -> StartCheck<'a> {
+        StartCheck { state, files: &self.files, at: self.at }
     }
 }
 
@@ -160,14 +139,14 @@ enum Deferred {
     Groups,
 }
 
-/// Yields the queued jobs in queue order, and the returning jobs, for one plan.
+/// Yields the queued jobs and the owners of claims in queue order, for one plan.
 pub(crate) struct FairShareQueue<'a> {
     state: &'a State,
     inputs: &'a FairShareInputs,
     groups: &'a JobGroups,
-    /// The jobs that hold or claim nodes, or return from peers. They come first.
-    holders: Vec<JobId>,
-    holders_visited: usize,
+    /// The jobs that are visited in the order of their claims.
+    holders: BTreeSet<JobId>,
+    unvisited_claims: VecDeque<&'a Claim>,
     budget: VisitBudget,
     /// The visited groups, and whether a job of each did not fit.
     visited: BTreeMap<GroupId, bool>,
@@ -198,24 +177,17 @@ impl<'a> FairShareQueue<'a> {
         groups: &'a JobGroups,
         cursor: Option<QueueKey>,
     ) -> Self {
-        let repairs = inputs.repairs.iter().filter(|claim| claim.preemptor.is_none());
-        let mut holders: Vec<JobId> = repairs.clone().map(|claim| claim.job).collect();
-        let preempting = inputs.claims.iter().map(|claim| claim.job);
-        holders.extend(preempting.filter(|id| repairs.clone().all(|claim| claim.job != *id)));
-        holders
-            .extend(inputs.hold.as_ref().map(|hold| hold.job).filter(|id| !holders.contains(id)));
-        holders.extend(inputs.cpu_hold.as_ref().map(|hold| hold.job));
-        for id in &inputs.returning {
-            if !holders.contains(id) {
-                holders.push(*id);
-            }
-        }
+        let mut holders = BTreeSet::new();
+        let claims = inputs.claims.iter().filter(|claim| {
+            claim.repair().is_none_or(|it| it.preemptor.is_none()) && holders.insert(claim.job)
+        });
+        let unvisited_claims = claims.collect();
         Self {
             state,
             inputs,
             groups,
             holders,
-            holders_visited: 0,
+            unvisited_claims,
             budget: VisitBudget {
                 jobs: inputs.visits_max,
                 repeats: inputs.visits_max,
@@ -242,25 +214,15 @@ impl<'a> FairShareQueue<'a> {
         if let Some(last) = self.last.take() {
             self.advance(&last, Visit::Missed);
         }
-        while let Some(id) = self.holders.get(self.holders_visited) {
-            self.holders_visited += 1;
-            // It holds its quota, also while it cannot be placed.
-            if self.inputs.repair_of(*id).is_some()
-                && let Some(job) = self.state.jobs.get(id)
-            {
-                return Some(job);
-            }
-            if let Some(job) = self.state.jobs.get(id)
-                && (self.state.queue.contains(&job.queue_key())
-                    || self.inputs.returning.contains(id))
-                && !self.is_backing_off(job)
-            {
-                return Some(job);
-            }
-        }
         while self.budget.jobs > 0 && self.budget.barred > 0 {
-            if self.accounts.is_empty() && !self.load_next_priority() {
-                return self.next_extra_group();
+            if self.accounts.is_empty() {
+                let rank = self.next_priority.map_or(PRIORITY_MAX, |(key, _)| key.rank);
+                if let Some(job) = self.next_holder(PRIORITY_MAX.saturating_sub(rank)) {
+                    return Some(job);
+                }
+                if !self.load_next_priority() {
+                    return self.next_extra_group();
+                }
             }
             let Some(account) = self.first_account() else {
                 self.accounts.clear();
@@ -277,7 +239,23 @@ impl<'a> FairShareQueue<'a> {
             }
         }
         self.deferred = Deferred::Groups;
-        self.next_extra_group()
+        self.next_holder(0).or_else(|| self.next_extra_group())
+    }
+
+    /// The next owner of a claim that precedes the other jobs of that priority.
+    fn next_holder(&mut self, priority: u32) -> Option<&'a Job> {
+        loop {
+            let claims = &mut self.unvisited_claims;
+            let claim = claims.pop_front_if(|it| it.precedes(priority))?;
+            let Some(job) = self.state.jobs.get(&claim.job) else { continue };
+            // Between two attempts, a job keeps its GPUs and its quota while it cannot be placed.
+            let is_moving = matches!(claim.kind(), ClaimKind::Repair | ClaimKind::CallBack);
+            if is_moving
+                || (self.state.queue.contains(&job.queue_key()) && !self.is_backing_off(job))
+            {
+                return Some(job);
+            }
+        }
     }
 
     /// Reports that the last job was placed and uses `charge`.

@@ -5,7 +5,6 @@
 //! matter which leader proposed the stops.
 //!
 //! # Invariants
-//! * Claims are not in the log. A lost or wrong claim costs only time or another preemption.
 //! * GPUs that are being freed for one job do not count for any job later in the queue.
 //! * Nodes and leases are walked at most once per [`SEARCH_INTERVAL`], and only if a waiting job
 //!   outranks a running one, may be owed a guarantee, or may displace a job of its account.
@@ -20,21 +19,23 @@ use federation_state::apply::preemption::{
 };
 use federation_state::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};
 use federation_state::rules::elastic::gpus_kept;
-use federation_state::rules::fits;
 use federation_state::rules::quota::PlannedUse;
 use federation_state::rules::repair::{PreemptionBalance, preempts_equal_priority};
+use federation_state::rules::{fits, reservation};
 use federation_state::state::table::Table;
 use federation_state::state::{Job, Lease, State, StopReason};
 use specs::id::{GpuClass, JobId, LeaseId, NodeId};
 use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 
+use super::claims::{Claim, ClaimKind, ClaimReason, Claims};
 use super::displacement::{Displaceable, Group};
-use super::held_nodes::{BackfillHold, PendingPreemption, RepairClaim};
+use super::fair_share::FairShareInputs;
 use super::victims::{PreemptionGoal, VictimSearch, VictimSet};
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::pending_jobs::{PendingJobs, Request};
 use crate::leader::placement::sites::Sites;
+use crate::leader::placement::start_check::StartCheck;
 
 const SEARCH_INTERVAL: Millis = Millis(1_000);
 /// After this time, the reachable nodes have reported their checkpoints to a new leader.
@@ -44,16 +45,14 @@ const CANDIDATES_MAX: usize = 64;
 /// How many sets of victims are tried if the rules forbid stopping a whole set together.
 const TRIES_MAX: usize = 8;
 
-/// The leader's record of the preemptions in progress.
+/// The state that one search leaves for the next.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PreemptionPlanner {
-    /// In queue order.
-    claims: Vec<PendingPreemption>,
     searched_at: Option<Instant>,
     preemptible: PreemptibleJobs,
 }
 
-specs::collections!(PreemptionPlanner: claims, preemptible);
+specs::collections!(PreemptionPlanner: preemptible);
 
 /// Counts this site's own preemptible jobs that run here, by priority. Derived from the leases, in
 /// time linear in the changes.
@@ -83,7 +82,8 @@ impl PreemptibleJobs {
             }
             if let Some(lease) = state.leases.get(&id).filter(|it| is_preemptible(state, it)) {
                 *self.counts.entry(lease.spec.priority).or_default() += 1;
-                if let Some(job) = lease.spec.resume.and_then(|_| state.jobs.get(&lease.job)) {
+                let may_yield = lease.spec.resume.is_some() && !lease.spec.is_cpu_only();
+                if let Some(job) = state.jobs.get(&lease.job).filter(|_| may_yield) {
                     self.resumable.insert(id, (lease.spec.priority, job.account()));
                 }
             }
@@ -96,7 +96,9 @@ impl PreemptibleJobs {
 }
 
 fn is_preemptible(state: &State, lease: &Lease) -> bool {
-    lease.spec.is_preemptible() && !lease.spec.is_cpu_only() && state.is_own(&lease.home)
+    let spec = &lease.spec;
+    let can_block = !spec.is_cpu_only() || spec.uses_host_network();
+    spec.is_preemptible() && can_block && state.is_own(&lease.home)
 }
 
 /// The results of the last plan.
@@ -107,25 +109,25 @@ pub(crate) struct PlanResult<'a> {
     pub waiting_cpu_jobs: &'a [JobId],
     /// Waiting jobs that are about to start at a peer.
     pub spilling_soon: &'a [JobId],
-    /// Waiting jobs for which guests are leaving.
-    pub recalling: &'a [JobId],
     /// Waiting jobs that may spill, and for how long they have been allowed to.
     pub may_spill: &'a [(JobId, Millis)],
     pub sites: &'a Sites<'a>,
     pub assignments: &'a [Assignment],
     pub pending_jobs: &'a PendingJobs,
-    pub repairs: &'a [RepairClaim],
-    pub hold: Option<&'a BackfillHold>,
+    /// The claims that the plan has respected.
+    pub claims: &'a Claims,
     pub checkpoints: &'a CheckpointTimes,
     /// When this leader was elected.
     pub since: Instant,
 }
 
-impl PreemptionPlanner {
-    pub(crate) fn claims(&self) -> &[PendingPreemption] {
-        &self.claims
+impl PlanResult<'_> {
+    pub(crate) fn is_waiting(&self, job: JobId) -> bool {
+        self.waiting.contains(&job) || self.waiting_cpu_jobs.contains(&job)
     }
+}
 
+impl PreemptionPlanner {
     /// Lists entries that contradict the state. Linear in the leases.
     pub(crate) fn violations(&mut self, state: &State) -> Vec<String> {
         self.preemptible.follow(state);
@@ -141,63 +143,58 @@ impl PreemptionPlanner {
         )]
     }
 
-    /// Before a plan, drops the claims that are no longer needed or cannot succeed.
-    pub(crate) fn review(&mut self, at: Timestamp, state: &State) {
-        self.claims.retain(|claim| claim.is_valid(state, at));
-    }
-
-    /// After a plan, proposes preemptions for the jobs that wait.
+    /// After a plan, proposes preemptions for the jobs that wait, and replaces their claims.
     pub(crate) fn propose(
         &mut self,
-        now: Instant,
-        at: Timestamp,
         state: &State,
+        inputs: &FairShareInputs,
         plan: &PlanResult<'_>,
+        claims: &mut Claims,
     ) -> Vec<PreemptJobs> {
-        // A job that was placed, or that is over its quota, needs no claim.
-        self.claims.retain(|claim| plan.waiting.contains(&claim.job));
+        let FairShareInputs { now, at, .. } = *inputs;
         let is_early = self.searched_at.is_some_and(|last| now.since(last) < SEARCH_INTERVAL)
             || now.since(plan.since) < CHECKPOINTS_KNOWN_AFTER;
-        if state.version < SINCE || is_early || plan.waiting.is_empty() {
+        let is_any_waiting = !plan.waiting.is_empty() || !plan.waiting_cpu_jobs.is_empty();
+        if state.version < SINCE || is_early || !is_any_waiting {
             return Vec::new();
         }
         self.preemptible.follow(state);
         let resumable = &self.preemptible.resumable;
-        if !resumable.is_empty() {
+        if !resumable.is_empty() && !plan.waiting.is_empty() {
             self.searched_at = Some(now);
         }
         let displaceable = Displaceable::of(state, at, resumable, plan);
-        let claimants = plan.repairs.iter().map(|claim| claim.spec.priority);
+        let claimants = claims.repairs().map(|claim| claim.spec.priority);
         let candidates = match claimants.chain(self.preemptible.lowest_priority()).min() {
-            Some(lowest) => candidates(state, at, plan, lowest, &displaceable),
+            Some(lowest) => candidates(state, at, plan, claims, lowest, &displaceable),
             None => Vec::new(),
         };
         // Without candidates, the freed GPUs return to all jobs. A job that still does not fit on
         // them has requirements that a claim does not check.
-        self.claims.clear();
+        claims.replace(ClaimKind::Preemption, []);
         if candidates.is_empty() {
             return Vec::new();
         }
         self.searched_at = Some(now);
-        let mut round = PreemptionRound::new(state, at, plan, &displaceable);
+        let has_cpu_jobs = candidates.iter().any(|request| request.pending.spec.is_cpu_only());
+        let check = inputs.start_check(state);
+        let mut round = PreemptionRound::new(check, plan, &displaceable, has_cpu_jobs);
         let mut commands = Vec::new();
         for request in candidates {
             let Some((class, victims)) = round.find_least_harmful(request, plan) else { continue };
-            let attempts = round.claim(request, class, &victims);
+            let attempts = round.claim(request, &class, &victims);
             let job = request.job;
-            self.claims.push(PendingPreemption {
-                job: job.id,
-                nodes: round.search.node_ids(&victims),
-                class: class.clone(),
-                gpus: request.pending.spec.gpus_per_node.0,
-                victims: attempts.iter().map(|attempt| attempt.job).collect(),
-            });
+            let stopped = attempts.iter().map(|attempt| attempt.job).collect();
+            let reason = ClaimReason::Preemption { class: class.clone(), victims: stopped };
+            claims.push(Claim::new(job, round.search.node_ids(&victims), reason));
             if !attempts.is_empty() {
+                let times = job.room_made();
+                let after = job.epoch;
                 commands.push(PreemptJobs {
                     job: job.id,
-                    after: job.epoch,
-                    times: job.room_made(),
-                    class: class.clone(),
+                    after,
+                    times,
+                    class,
                     victims: attempts,
                     at,
                 });
@@ -207,25 +204,44 @@ impl PreemptionPlanner {
     }
 }
 
+/// False if a node of a preemption neither has nor will soon have the GPUs that the job needs.
+pub(crate) fn will_have_room(state: &State, claim: &Claim, job: &Job) -> bool {
+    let ClaimReason::Preemption { class, victims } = &claim.reason else { return true };
+    claim.nodes.iter().all(|id| {
+        let Some(node) = state.nodes.get(id) else { return false };
+        let fit = node.gpus.iter().filter(|it| it.info.class == *class && it.is_fit());
+        let gpus = fit.filter(|gpu| gpu.grant.is_none()).filter(|gpu| {
+            match node.alone.or(gpu.lease).and_then(|id| state.leases.get(&id)) {
+                Some(lease) => lease.stop.is_some() || victims.contains(&lease.job),
+                None => gpu.is_free(),
+            }
+        });
+        node.is_usable()
+            && !reservation::is_reserved(state, id)
+            && gpus.count() >= job.spec.gpus_per_node() as usize
+    })
+}
+
 /// The waiting jobs that might preempt a job of priority `lowest` or displace one, the most urgent
 /// first.
 fn candidates<'a>(
     state: &'a State,
     at: Timestamp,
     plan: &PlanResult<'a>,
+    claims: &Claims,
     lowest: u32,
     displaceable: &Displaceable,
 ) -> Vec<Request<'a>> {
     let mut any_guarantee = None;
     let mut found = Vec::new();
-    for id in plan.waiting {
+    for id in plan.waiting.iter().chain(plan.waiting_cpu_jobs) {
         let (Some(job), Some(pending)) = (state.jobs.get(id), plan.pending_jobs.get(*id)) else {
             continue;
         };
         let spec = &*pending.spec;
         if plan.spilling_soon.contains(id)
-            || plan.recalling.contains(id)
-            || plan.repairs.iter().any(|claim| claim.job == *id && claim.peer.is_some())
+            || claims.of_job(*id).any(|it| it.kind() == ClaimKind::Recall || it.peer().is_some())
+            || (spec.is_cpu_only() && !(spec.uses_host_network() && spec.priority > lowest))
             || !supports_preemption(&spec.needs, state.repairs.contains(id))
         {
             continue;
@@ -266,11 +282,10 @@ pub(crate) fn supports_preemption(needs: &NodeRequirements, is_repair: bool) -> 
 struct PreemptionRound<'a> {
     state: &'a State,
     at: Timestamp,
-    /// The job for which backfill holds nodes.
-    holder: Option<JobId>,
+    check: StartCheck<'a>,
     stops: StopsUnderWay,
     search: VictimSearch<'a>,
-    repairs: &'a [RepairClaim],
+    claims: &'a Claims,
     displaceable: &'a Displaceable,
 }
 
@@ -289,14 +304,14 @@ enum Eligible {
 
 impl<'a> PreemptionRound<'a> {
     fn new(
-        state: &'a State,
-        at: Timestamp,
+        check: StartCheck<'a>,
         plan: &PlanResult<'a>,
         displaceable: &'a Displaceable,
+        has_cpu_jobs: bool,
     ) -> Self {
-        let held = plan.hold.map(|hold| hold.nodes.as_slice()).unwrap_or_default();
+        let StartCheck { state, at, .. } = check;
         let assigned = assigned_gpus(plan.assignments);
-        let mut search = VictimSearch::of(state, at, plan.checkpoints, &assigned, held);
+        let mut search = VictimSearch::of(state, at, plan.checkpoints, &assigned, has_cpu_jobs);
         search.discount(displaceable, at);
         for assignment in plan.assignments {
             let AssignmentPlace::Here(lease) = &assignment.place else { continue };
@@ -305,16 +320,8 @@ impl<'a> PreemptionRound<'a> {
                 search.promise_network(&part.node, &pending.spec);
             }
         }
-        let holder = plan.hold.map(|hold| hold.job);
-        Self {
-            state,
-            at,
-            holder,
-            stops: StopsUnderWay::of(state),
-            search,
-            repairs: plan.repairs,
-            displaceable,
-        }
+        let stops = StopsUnderWay::of(state);
+        Self { state, at, check, stops, search, claims: plan.claims, displaceable }
     }
 
     /// Like [`Self::find`], among the narrowest set of jobs that suffices.
@@ -322,7 +329,7 @@ impl<'a> PreemptionRound<'a> {
         &self,
         request: Request<'_>,
         plan: &PlanResult<'_>,
-    ) -> Option<(&'a GpuClass, VictimSet)> {
+    ) -> Option<(GpuClass, VictimSet)> {
         if self.search.victims().iter().any(|victim| can_shrink(victim.lease, 1))
             && let Some(found) = self.find(request, Eligible::Shrinkable)
         {
@@ -338,7 +345,7 @@ impl<'a> PreemptionRound<'a> {
                 .filter(|(_, victims)| self.beats_waiting(request, victims));
         }
         if found.is_none()
-            && self.repairs.iter().any(|claim| claim.yields_to(&request.pending.spec))
+            && self.claims.repairs().any(|claim| claim.yields_to(&request.pending.spec))
         {
             found = self.find(request, Eligible::PreemptibleOrClaimed);
         }
@@ -351,42 +358,42 @@ impl<'a> PreemptionRound<'a> {
             let ran = self.at.since(victim.lease.started_at().unwrap_or(self.at));
             balance.add_victim(&victim.lease.spec, ran, victim.lost_work());
         }
-        let claim = self.repairs.iter().find(|claim| claim.job == request.job.id);
+        let claim = self.claims.repair_of(request.job.id);
         balance.favours_preemption(
             &request.pending.spec,
             claim.map_or(Millis(u64::MAX), |claim| claim.wait_max),
         )
     }
 
-    /// The nodes that the repairs of other jobs keep from the job.
+    /// The nodes that repairs, and the backfill claims of at least its priority, keep from the job.
     fn claimed_nodes(&self, request: Request<'_>, among: Eligible) -> BTreeSet<&'a NodeId> {
-        let at_home = self.repairs.iter().filter(|claim| claim.peer.is_none());
-        let own = at_home.clone().find(|claim| claim.job == request.job.id);
-        at_home
-            .filter(|claim| {
-                among != Eligible::PreemptibleOrClaimed || !claim.yields_to(&request.pending.spec)
-            })
-            .filter(|claim| {
-                !claim.is_open_to(
-                    self.state,
-                    request.job,
-                    &request.pending.spec,
-                    &PlannedUse::default(),
-                )
-            })
-            .flat_map(|claim| &claim.held)
-            .filter(|node| own.is_none_or(|own| !own.held.contains(node)))
-            .collect()
+        let Request { job, pending } = request;
+        let spec = &*pending.spec;
+        let repairs = self.claims.repairs_at_home().filter(|claim| {
+            (among != Eligible::PreemptibleOrClaimed || !claim.yields_to(spec))
+                && !claim.is_open_to(self.state, job, spec, &PlannedUse::default())
+        });
+        let mut nodes: BTreeSet<&NodeId> = repairs.flat_map(|claim| &claim.held).collect();
+        if let Some(own) = self.claims.repair_of(job.id) {
+            nodes.retain(|node| !own.held.contains(node));
+            return nodes;
+        }
+        let backfill = self.claims.of_kind(ClaimKind::Backfill).filter(|claim| {
+            claim.job != job.id
+                && claim.priority >= spec.priority
+                && (spec.is_cpu_only() || !claim.is_cpu_only)
+        });
+        nodes.extend(backfill.flat_map(|claim| &claim.nodes));
+        nodes
     }
 
     /// The cheapest victims for the job, and the class of their GPUs.
-    fn find(&self, request: Request<'_>, among: Eligible) -> Option<(&'a GpuClass, VictimSet)> {
+    fn find(&self, request: Request<'_>, among: Eligible) -> Option<(GpuClass, VictimSet)> {
         let Request { job, pending } = request;
         let spec = &*pending.spec;
         let nodes = usize::try_from(spec.nodes).ok()?;
         let claimed = &self.claimed_nodes(request, among);
-        let has_claim = self.repairs.iter().any(|claim| claim.job == job.id);
-        let options = self.search.classes().filter_map(|class| {
+        let options = self.search.classes_for(spec).filter_map(|class| {
             let case =
                 PreemptionCase::new(self.state, job, spec, class, self.stops.clone(), self.at)?;
             let goal = PreemptionGoal {
@@ -395,7 +402,6 @@ impl<'a> PreemptionRound<'a> {
                 gpus: spec.gpus_per_node.0,
                 spec,
                 excluded: &pending.excluded,
-                may_use_held: has_claim || self.holder == Some(job.id),
                 claimed,
             };
             Some((class, self.find_allowed(&case, &goal, among)?))
@@ -404,7 +410,7 @@ impl<'a> PreemptionRound<'a> {
         let is_useful = !victims.members.is_empty()
             || among == Eligible::PreemptibleOrClaimed
             || self.is_being_cleared_for(job, &victims);
-        is_useful.then_some((class, victims))
+        is_useful.then(|| (class.clone(), victims))
     }
 
     /// The cheapest victims that the rules allow to be stopped together.
@@ -424,7 +430,8 @@ impl<'a> PreemptionRound<'a> {
                 let lease = all[**victim].lease;
                 let may_stop = self.may_stop(&case, lease, among)
                     && (among != Eligible::Shrinkable
-                        || can_shrink(lease, self.search.nodes_taken(&victims, **victim)));
+                        || can_shrink(lease, self.search.nodes_taken(&victims, **victim)))
+                    && self.can_continue(&case, lease, among);
                 case.stop(lease);
                 !may_stop
             });
@@ -446,6 +453,13 @@ impl<'a> PreemptionRound<'a> {
             || (among == Eligible::PreemptibleOrDisplaceable
                 && self.displaceable.level_of(lease.id).is_some()
                 && case.may_displace(lease))
+    }
+
+    /// False for a job that would yield its GPUs, and could not start again.
+    fn can_continue(&self, case: &PreemptionCase<'_>, lease: &Lease, among: Eligible) -> bool {
+        among != Eligible::PreemptibleOrDisplaceable
+            || case.may_stop(lease)
+            || self.state.jobs.get(&lease.job).is_some_and(|job| self.check.allows_stop(job))
     }
 
     /// True if a lease on the set's nodes was already preempted for the job or for a less urgent

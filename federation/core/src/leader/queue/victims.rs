@@ -6,12 +6,14 @@
 //! be unnecessary are spared. The result is optimal if the waiting job or all victims have one
 //! node, and close to optimal otherwise. If CPU or memory is also short, further jobs that hold
 //! some are preempted, the cheapest first. If the job uses the node's network, the other accounts'
-//! jobs on that network are preempted before all others.
+//! jobs on that network are preempted before all others, also those without GPUs. A waiting job
+//! without GPUs preempts only such jobs, and only where it has its CPU and memory already.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use federation_state::rules::cpu_jobs::CpuJobCapacity;
 use federation_state::rules::fits::{self, NodeRequests};
 use federation_state::rules::host_network::{self, NetworkUser};
 use federation_state::rules::{self, cpu_jobs, network, recall};
@@ -23,6 +25,7 @@ use specs::unit::Timestamp;
 
 use super::displacement::Displaceable;
 use crate::leader::nodes::checkpoints::CheckpointTimes;
+use crate::leader::placement::capacity::no_gpus;
 
 /// The cost of a preemption. Fields are compared in order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,7 +63,7 @@ impl PreemptionCost {
 pub(crate) struct Victim<'a> {
     pub lease: &'a Lease,
     cost: PreemptionCost,
-    /// The nodes on which it has GPUs, as indexes into [`VictimSearch::nodes`].
+    /// Its nodes, as indexes into [`VictimSearch::nodes`].
     nodes: Vec<usize>,
 }
 
@@ -69,30 +72,30 @@ impl Victim<'_> {
         self.cost.lost_work
     }
 
-    /// The CPU and memory that it holds on each node.
+    /// The CPU and memory that it holds on each node beside its GPUs.
     fn cpu_memory(&self) -> CpuMemory {
-        CpuMemory::asked(&self.lease.spec.needs)
+        let spec = &self.lease.spec;
+        if spec.is_cpu_only() { CpuMemory::default() } else { CpuMemory::asked(&spec.needs) }
     }
 }
 
-/// The use of a node's GPUs of one class.
+/// The use of a node's GPUs of one class, or of its room for jobs without GPUs.
 #[derive(Debug, Clone)]
 struct NodeOccupancy<'a> {
     record: &'a Node,
-    class: &'a GpuClass,
+    /// None for that room.
+    class: Option<&'a GpuClass>,
     free: u32,
     /// The GPUs of leases that are being stopped.
     freeing: u32,
     stopping: Vec<LeaseId>,
     /// The index of each victim on this node, and its GPUs here.
     victims: Vec<(usize, u32)>,
-    /// True if backfill holds the node for a waiting job.
-    is_held: bool,
     /// The GPUs that earlier searches have claimed.
     claimed: u32,
     /// The CPU and memory that will be free once the stopping leases have ended.
     cpu_memory: CpuMemory,
-    /// The requests of jobs without GPUs. They are never victims.
+    /// The requests of jobs without GPUs. No job is preempted for them.
     cpu_jobs: CpuMemory,
 }
 
@@ -117,7 +120,7 @@ pub(crate) struct VictimSearch<'a> {
     nodes: Vec<NodeOccupancy<'a>>,
     victims: Vec<Victim<'a>>,
     victim_of: BTreeMap<LeaseId, usize>,
-    by_class: BTreeMap<&'a GpuClass, Vec<usize>>,
+    by_class: BTreeMap<GpuClass, Vec<usize>>,
     /// For each node with a restricted network, the jobs on it that are not stopping.
     networks: BTreeMap<&'a NodeId, Vec<NetworkOccupant>>,
 }
@@ -131,9 +134,7 @@ pub(crate) struct PreemptionGoal<'a> {
     pub spec: &'a JobSpec,
     /// The nodes that the job must not use.
     pub excluded: &'a [NodeId],
-    /// True if backfill holds nodes for this job. No other job may count on those nodes.
-    pub may_use_held: bool,
-    /// The nodes that the repairs of other jobs keep from it.
+    /// The nodes that the claims of other jobs keep from it.
     pub claimed: &'a BTreeSet<&'a NodeId>,
 }
 
@@ -145,14 +146,14 @@ pub(crate) struct VictimSet {
 }
 
 impl<'a> VictimSearch<'a> {
-    /// `assigned` counts the GPUs that the last plan allocated on each node. `held` are the nodes
-    /// that backfill holds.
+    /// `assigned` counts the GPUs that the last plan allocated on each node. The search serves
+    /// jobs without GPUs only with `has_cpu_jobs`.
     pub(crate) fn of(
         state: &'a State,
         at: Timestamp,
         checkpoints: &CheckpointTimes,
         assigned: &BTreeMap<NodeId, u32>,
-        held: &[NodeId],
+        has_cpu_jobs: bool,
     ) -> Self {
         let mut search = Self::default();
         let usable = state.nodes.values().filter(|node| node.is_usable());
@@ -163,25 +164,37 @@ impl<'a> VictimSearch<'a> {
             }
             let first = search.nodes.len();
             for gpu in record.gpus.iter().filter(|gpu| gpu.grant.is_none() && gpu.is_fit()) {
-                let node = search.node_entry(state, first, record, &gpu.info.class);
+                let node = search.node_entry(state, first, record, Some(&gpu.info.class));
                 let Some(id) = record.alone.or(gpu.lease) else {
                     // Preempting one job does not free a shared GPU.
                     search.nodes[node].free += u32::from(gpu.is_free());
                     continue;
                 };
                 if let Some(lease) = state.leases.get(&id) {
-                    search.count_leased_gpu(node, lease, at, checkpoints);
+                    search.count_lease(node, lease, 1, at, checkpoints);
                 }
             }
             let assigned = assigned.get(&record.id).copied().unwrap_or_default();
-            let is_held = held.contains(&record.id);
             for node in &mut search.nodes[first..] {
                 node.free = node.free.saturating_sub(assigned);
-                node.is_held = is_held;
+            }
+            if has_cpu_jobs && record.alone.is_none() {
+                let node = search.node_entry(state, first, record, None);
+                search.nodes[node].cpu_memory = CpuJobCapacity::of(state, record).left();
+                search.nodes[node].cpu_jobs = CpuMemory::default();
+            }
+            if search.networks.contains_key(&record.id) {
+                let leases = state.leases_of(&record.id).filter(|lease| lease.spec.is_cpu_only());
+                for lease in leases.filter(|lease| lease.spec.uses_host_network()) {
+                    for node in first..search.nodes.len() {
+                        search.count_lease(node, lease, 0, at, checkpoints);
+                    }
+                }
             }
         }
         for (index, node) in search.nodes.iter().enumerate() {
-            search.by_class.entry(node.class).or_default().push(index);
+            let class = node.class.map_or_else(no_gpus, GpuClass::clone);
+            search.by_class.entry(class).or_default().push(index);
             for (victim, _) in &node.victims {
                 search.victims[*victim].nodes.push(index);
             }
@@ -195,7 +208,7 @@ impl<'a> VictimSearch<'a> {
         state: &State,
         first: usize,
         record: &'a Node,
-        class: &'a GpuClass,
+        class: Option<&'a GpuClass>,
     ) -> usize {
         if let Some(offset) = self.nodes[first..].iter().position(|node| node.class == class) {
             return first + offset;
@@ -208,7 +221,6 @@ impl<'a> VictimSearch<'a> {
             freeing: 0,
             stopping: Vec::new(),
             victims: Vec::new(),
-            is_held: false,
             claimed: 0,
             cpu_memory: CpuMemory::of_node(&record.facts).minus(requests.promised),
             cpu_jobs: requests.cpu_jobs,
@@ -216,16 +228,17 @@ impl<'a> VictimSearch<'a> {
         self.nodes.len() - 1
     }
 
-    fn count_leased_gpu(
+    fn count_lease(
         &mut self,
         node: usize,
         lease: &'a Lease,
+        gpus: u32,
         at: Timestamp,
         checkpoints: &CheckpointTimes,
     ) {
         let node = &mut self.nodes[node];
         if lease.stop.is_some() {
-            node.freeing += 1;
+            node.freeing += gpus;
             if node.stopping.last() != Some(&lease.id) {
                 node.stopping.push(lease.id);
             }
@@ -237,8 +250,8 @@ impl<'a> VictimSearch<'a> {
             self.victims.len() - 1
         });
         match node.victims.iter_mut().find(|(other, _)| *other == victim) {
-            Some((_, gpus)) => *gpus += 1,
-            None => node.victims.push((victim, 1)),
+            Some((_, sum)) => *sum += gpus,
+            None => node.victims.push((victim, gpus)),
         }
     }
 
@@ -263,8 +276,8 @@ impl<'a> VictimSearch<'a> {
         &self.victims
     }
 
-    pub(crate) fn classes(&self) -> impl Iterator<Item = &'a GpuClass> {
-        self.by_class.keys().copied()
+    pub(crate) fn classes_for(&self, spec: &JobSpec) -> impl Iterator<Item = &GpuClass> {
+        self.by_class.keys().filter(|class| (**class == no_gpus()) == spec.is_cpu_only())
     }
 
     pub(crate) fn node_ids(&self, victims: &VictimSet) -> Vec<NodeId> {
@@ -317,8 +330,7 @@ impl<'a> VictimSearch<'a> {
         let mut nodes = self.by_class.get(goal.class)?.clone();
         nodes.retain(|node| {
             let node = &self.nodes[*node];
-            (goal.may_use_held || !node.is_held)
-                && !goal.excluded.contains(&node.record.id)
+            !goal.excluded.contains(&node.record.id)
                 && !goal.claimed.contains(&node.record.id)
                 && (!goal.spec.needs.exclusive || node.is_filled_by(goal.gpus))
                 && fits::has_attributes(&goal.spec.needs, &node.record.facts)
@@ -475,7 +487,8 @@ impl<'s, 'a> Selection<'s, 'a> {
         let occupants = self.search.networks.get(&self.search.nodes[node].record.id);
         for occupant in occupants.into_iter().flatten().filter(|it| !it.user.shares_with(user)) {
             let victim = *self.search.victim_of.get(&occupant.lease?)?;
-            if !self.eligible[victim] || self.gpus_of(victim, node) == 0 {
+            let is_here = self.search.nodes[node].victims.iter().any(|(it, _)| *it == victim);
+            if !self.eligible[victim] || !is_here {
                 return None;
             }
             if !self.chosen.contains(&victim) {

@@ -13,7 +13,8 @@ use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
 use crate::leader::nodes::Nodes;
-use crate::leader::placement::capacity::plan_view::{NodeFilter, PlanView, Pool};
+use crate::leader::placement::capacity::plan_view::{NodeFilter, PlanView};
+use crate::leader::queue::claims::ClaimKind;
 use crate::leader::queue::preemption::PlanResult;
 
 /// Most jobs for which one round requests burn-ins.
@@ -39,18 +40,10 @@ pub(super) fn plan(
     let waiting = result.waiting.iter().filter_map(|id| Some((*id, result.pending_jobs.get(*id)?)));
     let mut jobs: Vec<_> =
         waiting.filter(|(_, job)| job.spec.needs.proof.is_some()).take(JOBS_MAX).collect();
-    // The job for which nodes are held is first, and only that job may use them.
-    let hold = result.hold.filter(|hold| jobs.iter().any(|(id, _)| *id == hold.job));
-    if let Some(hold) = hold {
-        jobs.sort_by_key(|(id, _)| *id != hold.job);
-        capacity.dissolve(&Pool::Backfill);
-    }
+    jobs.sort_by_key(|(id, _)| result.claims.get(*id, ClaimKind::Backfill).is_none());
     let limit = breaker::limits(state).admissions.of(state.gpus);
     let mut chosen = 0u32;
     for (id, job) in jobs {
-        if let Some(hold) = hold.filter(|hold| hold.job != id) {
-            capacity.move_to(state, Pool::Withheld, &hold.nodes);
-        }
         let spec = &*job.spec;
         let Some(need) = spec.needs.proof.filter(|need| can_be_met(spec, need)) else { continue };
         let gpus = spec.gpus().0;
@@ -63,7 +56,10 @@ pub(super) fn plan(
         // nodes that lack its directory.
         let closed = PlannedUse::default().closed_to(state, &job.charge, spec).unwrap_or_default();
         let filter = NodeFilter { closed: &closed, excluded: result.pending_jobs.excluded(id) };
-        for part in capacity.take_unproven(spec, filter, at).unwrap_or_default() {
+        let claim = result.claims.get(id, ClaimKind::Backfill);
+        let claimed = claim.map_or(&[][..], |claim| &claim.nodes);
+        let parts = capacity.sharing(claimed, |view| view.take_unproven(spec, filter, at));
+        for part in parts.unwrap_or_default() {
             let gpus = gpus_to_test(at, state, nodes, spec, &part);
             chosen = chosen.saturating_add(u32::try_from(gpus.len()).unwrap_or(u32::MAX));
             if !gpus.is_empty() {

@@ -19,14 +19,13 @@ use core::cmp::Reverse;
 
 use federation_state::command::{AttemptKey, CallBackJobs};
 use federation_state::rules::host_network::NetworkUser;
-use federation_state::rules::metering::budgets::spent_budget;
 use federation_state::rules::node_quota::NodeQuota;
 use federation_state::rules::quota::{PlannedUse, never};
 use federation_state::rules::yielding::{SINCE, attained, may_call_back, may_defer};
 use federation_state::state::table::Index;
 use federation_state::state::yielding::YieldReason;
 use federation_state::state::{FileWaitKind, Job, JobPhase, State};
-use specs::id::{Epoch, JobId, NodeId, SiteId};
+use specs::id::{JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::unit::{Instant, Millis, Timestamp};
@@ -34,8 +33,8 @@ use specs::unit::{Instant, Millis, Timestamp};
 use crate::leader::placement::capacity::plan_view::{NodeFilter, PlanView};
 use crate::leader::placement::sites::weights;
 use crate::leader::placement::spill::work_patience;
+use crate::leader::queue::claims::{Claim, ClaimKind, ClaimReason, Claims};
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::leader::queue::held_nodes::PendingPreemption;
 
 const SEARCH_INTERVAL: Millis = Millis(1_000);
 /// A proposal that is not in the log after this time is considered lost.
@@ -49,25 +48,15 @@ pub(super) struct CallBackPlanner {
     seen: Index<(SiteId, JobId), ()>,
     /// The specs of the jobs among them that resume at any site.
     movable: BTreeMap<(SiteId, JobId), MovableJob>,
-    returning: BTreeMap<JobId, Return>,
-    /// The nodes on which the last round set GPUs aside for them.
-    pub(super) set_aside: Vec<NodeId>,
     searched_at: Option<Instant>,
 }
 
-specs::collections!(CallBackPlanner: movable, returning);
+specs::collections!(CallBackPlanner: movable);
 
 #[derive(Debug, Clone)]
 struct MovableJob {
     packed: PackedSpec,
     spec: Arc<JobSpec>,
-}
-
-/// The return of one attempt.
-#[derive(Debug, Clone, Copy)]
-struct Return {
-    epoch: Epoch,
-    since: Instant,
 }
 
 /// A job that may be called back now.
@@ -78,19 +67,17 @@ struct RemoteJob<'a> {
 
 impl CallBackPlanner {
     /// Before a leader's first plan, finds the jobs that earlier leaders called back.
-    pub(super) fn review(&mut self, now: Instant, at: Timestamp, state: &State) {
+    pub(super) fn review(
+        &mut self,
+        now: Instant,
+        at: Timestamp,
+        state: &State,
+        claims: &mut Claims,
+    ) {
         if self.searched_at.is_none() && state.version >= SINCE {
             self.follow(state);
-            self.review_loans(now, at, state);
+            self.review_loans(now, at, state, claims);
         }
-    }
-
-    /// The jobs that are stopping at a reachable peer in order to return, or have just stopped.
-    pub(super) fn returning(&self, state: &State) -> Vec<JobId> {
-        let current = self.returning.iter().filter(|(id, it)| {
-            state.jobs.get(*id).is_some_and(|job| job.epoch == it.epoch && can_return(state, job))
-        });
-        current.map(|(id, _)| *id).collect()
     }
 
     /// After a plan, proposes call-backs. The GPUs of returning jobs are allocated in `capacity`.
@@ -98,7 +85,7 @@ impl CallBackPlanner {
         &mut self,
         state: &State,
         inputs: &FairShareInputs,
-        claims: &[PendingPreemption],
+        claims: &mut Claims,
         capacity: &mut PlanView<'_>,
     ) -> Option<CallBackJobs> {
         let FairShareInputs { now, at, .. } = *inputs;
@@ -108,13 +95,9 @@ impl CallBackPlanner {
         }
         self.searched_at = Some(now);
         self.follow(state);
-        let mut candidates = self.review_loans(now, at, state);
-        // These jobs could not start again.
-        candidates.retain(|it| spent_budget(state, &it.job.account()).is_none());
-        if candidates.is_empty() {
-            return None;
-        }
-        let claimed: Vec<NodeId> = claims.iter().flat_map(|claim| &claim.nodes).cloned().collect();
+        let candidates = self.review_loans(now, at, state, claims);
+        let claimed: Vec<NodeId> = claims.clearing().flat_map(|it| &it.nodes).cloned().collect();
+        let check = inputs.start_check(state);
         let mut command = CallBackJobs { returning: Vec::new(), deferred: Vec::new(), at };
         // Shapes of gangs that did not fit. Each is tried once.
         let mut full = BTreeSet::new();
@@ -122,24 +105,28 @@ impl CallBackPlanner {
             let key = AttemptKey { job: job.id, epoch: job.epoch };
             let shape =
                 (spec.nodes, spec.gpus_per_node, spec.gpu_classes.clone(), NetworkUser::of(&spec));
-            if self.returning.len() < JOBS_MAX
-                && !full.contains(&shape)
+            if !full.contains(&shape)
+                && claims.of_kind(ClaimKind::CallBack).count() < JOBS_MAX
                 && let Ok(closed) = PlannedUse::default().closed(state, job, &spec)
+                && check.allows_stop(job)
             {
                 let mut excluded = NodeQuota::of(state, job, &spec).too_large;
-                excluded.extend_from_slice(&claimed);
+                excluded.extend(claimed.iter().chain(&spec.excluded_nodes).cloned());
                 let filter = NodeFilter { closed: &closed, excluded: &excluded };
                 if let Some((_, parts)) = capacity.take(&spec, filter, at) {
-                    self.set_aside.extend(parts.into_iter().map(|part| part.node));
-                    self.returning.insert(job.id, Return { epoch: job.epoch, since: now });
+                    let nodes = parts.into_iter().map(|part| part.node).collect();
+                    claims.push(claim_of(job, nodes, now));
                     command.returning.push(key);
                     continue;
                 }
-                if closed.is_empty() && spec.needs.fit_a_loan() {
+                if closed.is_empty() && spec.needs.fit_a_loan() && spec.excluded_nodes.is_empty() {
                     full.insert(shape);
                 }
             }
-            if command.deferred.len() < JOBS_MAX && should_defer(state, job, &spec, capacity, at) {
+            if command.deferred.len() < JOBS_MAX
+                && should_defer(state, job, &spec, capacity, at)
+                && check.allows_stop(job)
+            {
                 command.deferred.push(key);
             }
         }
@@ -160,21 +147,18 @@ impl CallBackPlanner {
         }
     }
 
-    /// Replaces the returning jobs by those that are still at peers, or whose checkpoints are.
-    /// Returns the jobs that may be called back, the widest first.
+    /// Replaces the claims by those of the returning jobs that are still at peers, or whose
+    /// checkpoints are. Returns the jobs that may be called back, the widest first.
     fn review_loans<'a>(
         &mut self,
         now: Instant,
         at: Timestamp,
         state: &'a State,
+        claims: &mut Claims,
     ) -> Vec<RemoteJob<'a>> {
-        let before = core::mem::take(&mut self.returning);
         let waits = state.file_waits.iter().filter(|(_, it)| it.kind == FileWaitKind::Checkpoint);
-        for job in waits.filter_map(|(id, _)| state.jobs.get(id)) {
-            if job.last_yield() == Some(YieldReason::Returning) {
-                self.returning.insert(job.id, Return { epoch: job.epoch, since: now });
-            }
-        }
+        let mut returning: Vec<&Job> = waits.filter_map(|(id, _)| state.jobs.get(id)).collect();
+        returning.retain(|job| job.last_yield() == Some(YieldReason::Returning));
         let mut candidates = Vec::new();
         for ((_, id), movable) in &mut self.movable {
             let Some(job) = state.jobs.get(id) else { continue };
@@ -182,18 +166,29 @@ impl CallBackPlanner {
             if !movable.packed.is_same(&job.spec) {
                 *movable = MovableJob::of(job);
             }
-            let proposed = before.get(id).filter(|it| it.epoch == job.epoch);
-            let since = proposed.map_or(now, |it| it.since);
-            let is_pending = proposed.is_some() && now.since(since) < COMMIT_TIMEOUT;
+            let is_pending = claims.of_job(*id).any(|claim| {
+                let ClaimReason::CallBack { proposed_at, .. } = claim.reason else { return false };
+                now.since(proposed_at) < COMMIT_TIMEOUT
+            });
             if is_pending || job.last_yield() == Some(YieldReason::Returning) {
-                self.returning.insert(job.id, Return { epoch: job.epoch, since });
+                returning.push(job);
             } else if may_call_back(state, job, &movable.spec, at) {
                 candidates.push(RemoteJob { job, spec: movable.spec.clone() });
             }
         }
+        returning.sort_by_key(|job| job.id);
+        let kept = returning.into_iter().map(|job| match claims.get(job.id, ClaimKind::CallBack) {
+            Some(claim) => Claim { priority: job.spec.priority(), ..claim.clone() },
+            None => claim_of(job, Vec::new(), now),
+        });
+        claims.replace(ClaimKind::CallBack, kept.collect::<Vec<_>>());
         candidates.sort_by_key(|it| (Reverse(it.spec.gpus()), it.job.order));
         candidates
     }
+}
+
+fn claim_of(job: &Job, nodes: Vec<NodeId>, proposed_at: Instant) -> Claim {
+    Claim::new(job, nodes, ClaimReason::CallBack { epoch: job.epoch, proposed_at })
 }
 
 impl MovableJob {
@@ -202,18 +197,18 @@ impl MovableJob {
     }
 }
 
-/// False if the job has ended or is cancelled, or if its host is silent.
-fn can_return(state: &State, job: &Job) -> bool {
+/// True while the claim's attempt is stopping at a reachable peer, or has just stopped.
+pub(super) fn is_returning(state: &State, claim: &Claim, job: &Job) -> bool {
+    if !matches!(claim.reason, ClaimReason::CallBack { epoch, .. } if epoch == job.epoch) {
+        return false;
+    }
     match &job.phase {
         JobPhase::Queued(_) => {
             let host = job.attempts.last().map(|attempt| &attempt.host);
             let can_start = !state.is_blocked(job) || host.is_some_and(|it| is_heard(state, it));
-            job.last_yield() == Some(YieldReason::Returning)
-                && can_start
-                && !state.secret_waits.contains(&job.id)
-                && !job.is_held()
+            job.last_yield() == Some(YieldReason::Returning) && can_start
         }
-        JobPhase::Loaned(loan) => !job.cancel && is_heard(state, &loan.peer),
+        JobPhase::Loaned(loan) => is_heard(state, &loan.peer),
         JobPhase::Leased(_) | JobPhase::Ended(_) => false,
     }
 }

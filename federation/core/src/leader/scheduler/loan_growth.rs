@@ -153,14 +153,12 @@ impl<'a> GrowingLoan<'a> {
         let spec = job.placement_spec();
         // A stopped loan is not renewed, so the job has to save within the rest of its term.
         let can_save = spec.grace.times(2) <= state.terms().loan_term;
-        let is_running = loan.phase == GuestPhase::Running && inputs.repair_of(job.id).is_none();
+        let is_running =
+            loan.phase == GuestPhase::Running && inputs.claims.repair_of(job.id).is_none();
         if !is_running || !can_save || !may_grow(state, job, &spec, inputs.at) {
             return None;
         }
-        // The next attempt needs the job's files.
-        let all = spec
-            .elastic
-            .filter(|_| spec.files.is_none() || inputs.files.are_at_home(state, job))?;
+        let all = spec.elastic?;
         let status = sites.status(&loan.peer)?;
         let saved_at = status.checkpoints.get(&job.id).copied();
         let min = all.step
@@ -172,6 +170,10 @@ impl<'a> GrowingLoan<'a> {
         })?;
         let offered = status.offered_nodes(class, spec.gpus_per_node);
         if spec.nodes.saturating_add(offered) < min || !is_still_granted(state, loan) {
+            return None;
+        }
+        let check = inputs.start_check(state);
+        if !check.allows_stop(job) || !check.allows_host(job, &loan.peer) {
             return None;
         }
         // The host must still take the job after the stop.
@@ -262,7 +264,7 @@ fn is_still_granted(state: &State, loan: &Loan) -> bool {
 /// The nodes of each host that are claimed, or that the plan uses.
 fn taken_nodes<'a>(plan: &'a PlanResult<'_>) -> BTreeMap<&'a SiteId, BTreeSet<NodeId>> {
     let mut taken: BTreeMap<&SiteId, BTreeSet<NodeId>> = BTreeMap::new();
-    for claim in plan.repairs {
+    for claim in plan.claims.repairs() {
         let Some(peer) = &claim.peer else { continue };
         taken.entry(peer).or_default().extend(claim.held.iter().cloned());
     }

@@ -30,14 +30,12 @@ impl Scheduler {
             self.prefetch(now, state, assignment.job, || PrefetchTarget::of(&assignment.place));
         }
         self.prefetches.set_waiting(now, state, &delayed.map(|it| it.job).collect());
-        for claim in inputs.claims.iter().filter(|claim| plan.waiting.contains(&claim.job)) {
-            self.prefetch(now, state, claim.job, || PrefetchTarget::new(None, claim.nodes.iter()));
-        }
-        // The held nodes change with each forecast, so only the first choice gets copies.
-        if let Some(hold) = inputs.hold.as_ref().filter(|it| self.prefetches.get(it.job).is_none())
-            && plan.waiting.contains(&hold.job)
-        {
-            self.prefetch(now, state, hold.job, || PrefetchTarget::new(None, hold.nodes.iter()));
+        for claim in inputs.claims.on_whole_nodes().filter(|it| plan.waiting.contains(&it.job)) {
+            // The nodes of backfill change with each forecast, so only the first choice gets copies.
+            if claim.is_clearing() || self.prefetches.get(claim.job).is_none() {
+                let nodes = claim.nodes.iter();
+                self.prefetch(now, state, claim.job, || PrefetchTarget::new(None, nodes));
+            }
         }
         let lacks_capacity = !plan.waiting.is_empty() || !plan.waiting_cpu_jobs.is_empty();
         let is_contended = lacks_capacity && !plan.prefetching.is_empty();

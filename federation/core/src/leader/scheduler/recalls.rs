@@ -13,12 +13,11 @@ use federation_state::command::Command;
 use federation_state::rules::recall::{SINCE, is_recallable, is_shrinking};
 use federation_state::rules::{fits, host_network};
 use federation_state::state::State;
-use specs::id::JobId;
 use specs::unit::{Instant, Millis};
 
 use crate::leader::placement::pending_jobs::Request;
+use crate::leader::queue::claims::{ClaimKind, Claims};
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::leader::queue::held_nodes::PendingPreemption;
 use crate::leader::queue::preemption::{CHECKPOINTS_KNOWN_AFTER, PlanResult};
 use search::{RecallSearch, SearchIndexes};
 
@@ -36,47 +35,28 @@ pub(crate) struct RecallPlanner {
     searched_at: Option<Instant>,
     mixed_at: Option<Instant>,
     indexes: SearchIndexes,
-    /// In queue order.
-    claims: Vec<PendingPreemption>,
-    /// The same for jobs without GPUs.
-    cpu_claims: Vec<PendingPreemption>,
 }
 
 impl RecallPlanner {
-    pub(crate) fn claims(&self) -> &[PendingPreemption] {
-        &self.claims
-    }
-
-    pub(crate) fn cpu_claims(&self) -> &[PendingPreemption] {
-        &self.cpu_claims
-    }
-
-    /// The jobs for which guests are leaving.
-    pub(crate) fn jobs(&self) -> Vec<JobId> {
-        self.claims.iter().map(|claim| claim.job).collect()
-    }
-
     /// After a plan, proposes recalls for the jobs that wait.
     pub(crate) fn propose(
         &mut self,
         state: &State,
         inputs: &FairShareInputs,
         plan: &PlanResult<'_>,
+        claims: &mut Claims,
     ) -> Vec<Command> {
         let FairShareInputs { now, at, reign, .. } = *inputs;
-        self.claims.retain(|claim| plan.waiting.contains(&claim.job));
         let is_any_waiting = !plan.waiting.is_empty() || !plan.waiting_cpu_jobs.is_empty();
         if state.version < SINCE || !is_any_waiting || state.guests.is_empty() {
-            self.claims.clear();
-            self.cpu_claims.clear();
+            claims.replace(ClaimKind::Recall, []);
             return Vec::new();
         }
         if !is_due(now, self.searched_at, SEARCH_INTERVAL, state.guests.len()) {
             return Vec::new();
         }
         self.searched_at = Some(now);
-        self.claims.clear();
-        self.cpu_claims.clear();
+        claims.replace(ClaimKind::Recall, []);
         let may_stop = now.since(reign) >= CHECKPOINTS_KNOWN_AFTER;
         let guests = state.guest_leases().filter(|lease| {
             is_shrinking(state, lease)
@@ -96,7 +76,7 @@ impl RecallPlanner {
         for id in plan.waiting.iter().take(JOBS_MAX).chain(cpu_jobs.iter().take(JOBS_MAX)) {
             let Some(job) = state.jobs.get(id) else { continue };
             let Some(pending) = plan.pending_jobs.get(*id) else { continue };
-            let has_claim_at_peer = inputs.repair_of(*id).is_some_and(|claim| claim.peer.is_some());
+            let has_claim_at_peer = inputs.claims.of_job(*id).any(|claim| claim.peer().is_some());
             if !fits::may_be_here(state, &pending.spec) || has_claim_at_peer {
                 continue;
             }
@@ -111,7 +91,7 @@ impl RecallPlanner {
             }
         }
         let found = search.finish();
-        (self.claims, self.cpu_claims) = found.claims.into_iter().partition(|it| it.gpus > 0);
+        claims.replace(ClaimKind::Recall, found.claims);
         found.commands
     }
 }

@@ -1,8 +1,8 @@
 //! Derives the claims of jobs whose attempts fail: their surviving nodes, and replacements.
 //!
 //! # Invariants
-//! * Claims are not in the log. Each round derives them before it plans, so no plan sees a
-//!   survivor or a replacement without its claim.
+//! * Each round derives these claims before it plans, so no plan sees a survivor or a replacement
+//!   without its claim.
 //! * A claim starts nothing. The job is queued again only when its lease or loan has ended (S1).
 //! * Every claim ends.
 
@@ -11,27 +11,27 @@ mod at_peer;
 mod growth_at_home;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use federation_state::apply::repair::placed_class;
 use federation_state::rules::elastic::{claimed_nodes, claimed_spec};
 use federation_state::rules::files::inputs::start_files;
+use federation_state::rules::quota;
 use federation_state::rules::repair::{CLAIMS_MAX, SINCE, can_claim, is_failing, is_shrinking};
-use federation_state::rules::{credentials, quota};
 use federation_state::state::charge::Charge;
 use federation_state::state::table::Table;
 use federation_state::state::{Job, JobPhase, Lease, Node, State};
-use specs::id::{Epoch, JobId, LeaseId, NodeId};
+use specs::id::{Epoch, JobId, LeaseId, NodeId, SiteId};
 use specs::unit::{Instant, Millis, Timestamp};
 
 use self::at_home::SpareSearch;
 pub(super) use self::at_peer::{ending_loans, preempt_loans};
 pub(super) use self::growth_at_home::HomeGrowthPlanner;
 use crate::leader::clock::LeaderClock;
-use crate::leader::placement::file_locations::FileLocations;
-use crate::leader::queue::held_nodes::{PendingPreemption, RepairClaim};
+use crate::leader::placement::plan::is_due;
+use crate::leader::placement::start_check::{StartCheck, StartObstacle};
+use crate::leader::queue::claims::{Claim, ClaimKind, ClaimReason, Claims, RepairClaim};
 
 /// Without a replacement, a claim outlasts its attempt by the node lease, within these bounds.
 const UNMET_TERM_MIN: Millis = Millis(60_000);
@@ -48,8 +48,6 @@ pub(super) struct RepairPlanner {
     /// This site's own leases that [`is_failing`] selects.
     failing: BTreeSet<LeaseId>,
     tracked: BTreeMap<JobId, TrackedRepair>,
-    /// The highest priority first, then the largest gang.
-    claims: Arc<[RepairClaim]>,
 }
 
 specs::collections!(RepairPlanner: failing, tracked);
@@ -71,7 +69,8 @@ struct ClaimRound<'a> {
     clock: LeaderClock,
     /// The nodes of this site that have changed since the last round.
     changed: &'a [NodeId],
-    preemptions: &'a [PendingPreemption],
+    /// The claims of other kinds.
+    claims: &'a Claims,
     /// The other claims. Later ones have only their survivors yet.
     others: Vec<&'a RepairClaim>,
 }
@@ -84,43 +83,41 @@ impl ClaimRound<'_> {
 }
 
 impl RepairPlanner {
-    pub(super) fn claims(&self) -> &Arc<[RepairClaim]> {
-        &self.claims
-    }
-
-    /// Before a plan, replaces the claims.
+    /// Before a plan, replaces the claims: the highest priority first, then the largest gang.
     pub(super) fn review(
         &mut self,
         clock: LeaderClock,
-        state: &State,
+        check: StartCheck<'_>,
         ending_loans: &[&Job],
-        files: &FileLocations,
-        preemptions: &[PendingPreemption],
+        claims: &mut Claims,
     ) {
+        let state = check.state;
         if state.version < SINCE {
             return;
         }
         let changed = self.follow(state);
-        let mut later = self.track(clock, state, ending_loans, files);
-        let mut claims = Vec::new();
+        let mut later = self.track(clock, check, ending_loans);
+        claims.replace(ClaimKind::Repair, []);
         while let Some(mut claim) = later.pop() {
             let Some(job) = state.jobs.get(&claim.job) else { continue };
             let Some(tracked) = self.tracked.get_mut(&claim.job) else { continue };
-            let others = claims.iter().chain(&later).collect();
-            let round = ClaimRound { state, clock, changed: &changed, preemptions, others };
+            let others = claims.repairs().chain(&later).collect();
+            let round = ClaimRound { state, clock, changed: &changed, claims, others };
             match claim.peer.clone() {
-                Some(peer) => at_peer::complete(&round, &mut claim, &peer),
+                Some(peer) => at_peer::complete(&round, &mut claim, job, &peer),
                 None => at_home::complete(&round, &mut claim, job, &mut tracked.spares),
             }
             let age = tracked.age(clock, state, job);
             let is_met = age.plus(claim.wait_max.min(TERM_MAX)) < TERM_MAX;
             let unmet_term = state.terms().node_lease.clamp(UNMET_TERM_MIN, UNMET_TERM_MAX);
-            claim.remaining = if is_met { TERM_MAX } else { unmet_term }.minus(age);
-            if claim.remaining > Millis::ZERO && !claim.held.is_empty() {
-                claims.push(claim);
+            let remaining = if is_met { TERM_MAX } else { unmet_term }.minus(age);
+            if remaining > Millis::ZERO && !claim.held.is_empty() {
+                let ends_at = Some(Timestamp(clock.at.0.saturating_add(remaining.0)));
+                let nodes = claim.held.iter().cloned().collect();
+                claims
+                    .push(Claim { ends_at, ..Claim::new(job, nodes, ClaimReason::Repair(claim)) });
             }
         }
-        self.claims = claims.into();
     }
 
     /// Updates the failing leases, and returns the nodes that have changed.
@@ -143,10 +140,10 @@ impl RepairPlanner {
     fn track(
         &mut self,
         clock: LeaderClock,
-        state: &State,
+        check: StartCheck<'_>,
         ending_loans: &[&Job],
-        files: &FileLocations,
     ) -> Vec<RepairClaim> {
+        let state = check.state;
         let leased =
             self.failing.iter().filter_map(|id| state.jobs.get(&state.leases.get(id)?.job));
         let recorded = state.repairs.keys().filter_map(|id| state.jobs.get(id));
@@ -169,15 +166,11 @@ impl RepairPlanner {
             let mut tracked = same.unwrap_or(new);
             let age = tracked.age(clock, state, job);
             let is_recent = age.plus(tracked.postponed) < POSTPONED_MAX.plus(TERM_MAX);
-            let progress = if is_queued && is_recent {
-                preparation(state, files, job, clock.at)
-            } else {
-                Preparation::Done
-            };
-            if progress == Preparation::Ongoing {
+            let can_start = is_recent && can_start_again(check, job);
+            if can_start && is_queued && is_preparing(check, job) {
                 tracked.postponed = tracked.postponed.plus(age).min(POSTPONED_MAX);
             }
-            if tracked.age(clock, state, job) < TERM_MAX && progress != Preparation::Impossible {
+            if tracked.age(clock, state, job) < TERM_MAX && can_start {
                 claims.extend(initial_claim(state, job));
             }
             self.tracked.insert(job.id, tracked);
@@ -203,37 +196,37 @@ impl TrackedRepair {
     }
 }
 
-/// The steps before the next attempt that need no nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Preparation {
-    Ongoing,
-    Done,
-    /// The host has too little space for the job's files, or cannot get one of its credentials. A
-    /// held job counts as well.
-    Impossible,
+/// False if the job needs more than its nodes, which then go to other jobs.
+fn can_start_again(check: StartCheck<'_>, job: &Job) -> bool {
+    let is_possible = match check.of_next_attempt(job) {
+        // A new leader does not know its stores yet.
+        None | Some(StartObstacle::NoStore) => true,
+        // A gang that turns out to have lost a node does not wait for space.
+        Some(StartObstacle::NoSpace) => !job.is_queued(),
+        Some(StartObstacle::Blocked | StartObstacle::OverQuota(_)) => false,
+    };
+    is_possible && former_peer(check.state, job).is_none_or(|peer| check.allows_host(job, peer))
 }
 
-fn preparation(state: &State, files: &FileLocations, job: &Job, at: Timestamp) -> Preparation {
-    if state.secret_waits.contains(&job.id) || job.is_held() {
-        return Preparation::Impossible;
+/// True while a queued job backs off, or its files are on their way.
+fn is_preparing(check: StartCheck<'_>, job: &Job) -> bool {
+    let StartCheck { state, files, at } = check;
+    if job.attempts.last().is_none_or(|attempt| attempt.started_at == Timestamp::ZERO) {
+        return false;
     }
-    let started = job.attempts.last().filter(|attempt| attempt.started_at != Timestamp::ZERO);
-    let Some(host) = started.map(|attempt| &attempt.host) else { return Preparation::Done };
-    if !state.is_own(host) && credentials::unshared(state, job, &job.spec(), host).is_some() {
-        return Preparation::Impossible;
+    if !is_due(state, job, at) {
+        return true;
     }
-    if state.is_blocked(job) || job.rests(at) > Millis::ZERO {
-        return Preparation::Ongoing;
-    }
-    let inputs = (!state.is_own(host)).then(|| start_files(state, job)).flatten();
-    let Some(inputs) = inputs else { return Preparation::Done };
-    if files.exceeded_limit(&inputs, host).is_some() {
-        return Preparation::Impossible;
-    }
-    let is_in_transit = !files.are_staged(&inputs, host)
-        && files.obstacle(&inputs, host).is_none()
-        && files.are_at_home(state, job);
-    if is_in_transit { Preparation::Ongoing } else { Preparation::Done }
+    let Some(peer) = former_peer(state, job) else { return false };
+    let Some(inputs) = start_files(state, job) else { return false };
+    !files.are_staged(&inputs, peer)
+        && files.obstacle(&inputs, peer).is_none()
+        && files.are_at_home(state, job)
+}
+
+/// The host of the job's last attempt, unless that is this site.
+fn former_peer<'a>(state: &State, job: &'a Job) -> Option<&'a SiteId> {
+    job.attempts.last().map(|attempt| &attempt.host).filter(|host| !state.is_own(host))
 }
 
 /// A claim on all nodes of the job's last attempt, or of the larger one that is to follow. None if
@@ -252,7 +245,7 @@ fn initial_claim(state: &State, job: &Job) -> Option<RepairClaim> {
     Some(RepairClaim {
         job: job.id,
         spec,
-        peer: (!state.is_own(&attempt.host)).then(|| attempt.host.clone()),
+        peer: former_peer(state, job).cloned(),
         class,
         lease: matches!(job.phase, JobPhase::Leased(_)).then_some(attempt.lease),
         preemptor: preemption.filter(|_| is_shrinking(job)).map(|preemption| preemption.by),
@@ -260,6 +253,6 @@ fn initial_claim(state: &State, job: &Job) -> Option<RepairClaim> {
         missing: Vec::new(),
         held: nodes.iter().cloned().collect(),
         wait_max: Millis::ZERO,
-        remaining: Millis::ZERO,
+        avoided: Vec::new(),
     })
 }

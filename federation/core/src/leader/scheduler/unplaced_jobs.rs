@@ -28,7 +28,7 @@ use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
 use crate::leader::placement::plan::Plan;
 use crate::leader::placement::sites::Sites;
 use crate::leader::placement::sites::forecast::{WaitHistory, WaitingAges, outlook};
-use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::claims::{Claims, RepairClaim};
 
 /// Longest description of a pod in a demand, which is sent in every answer to the host.
 const DEMANDED_POD_BYTES_MAX: usize = 1_024;
@@ -118,10 +118,10 @@ impl UnplacedJobs {
         pending_jobs: &PendingJobs,
         sites: &Sites<'_>,
         files: &FileLocations,
-        claims: &[RepairClaim],
+        claims: &Claims,
         peer: &SiteId,
     ) -> Vec<Demand> {
-        let claims: Vec<_> = claims.iter().filter(|it| it.peer.as_ref() == Some(peer)).collect();
+        let claims: Vec<_> = claims.repairs().filter(|it| it.peer.as_ref() == Some(peer)).collect();
         let mut demand: Vec<Demand> =
             claims.iter().map(|it| repair_demand(state, peer, it)).collect();
         let has_engines = sites.status(peer).is_some_and(|status| status.has_engines);
@@ -156,10 +156,10 @@ impl UnplacedJobs {
         pending_jobs: &PendingJobs,
         sites: &Sites<'_>,
         files: &FileLocations,
-        claims: &[RepairClaim],
+        claims: &Claims,
     ) -> Vec<Staging<'a>> {
         let mut all = Vec::new();
-        for claim in claims.iter().filter(|claim| state.job_files.contains(&claim.job)) {
+        for claim in claims.repairs().filter(|claim| state.job_files.contains(&claim.job)) {
             let peer = claim.peer.as_ref().and_then(|peer| state.peers.get(peer));
             let job = state.jobs.get(&claim.job).filter(|job| job.is_queued());
             all.extend(job.zip(peer).map(|(job, peer)| Staging { job, peer: &peer.site }));
@@ -231,7 +231,9 @@ pub(super) fn empty_demand(
 }
 
 fn repair_demand(state: &State, peer: &SiteId, claim: &RepairClaim) -> Demand {
-    let repair = RepairDemand { nodes: claim.nodes.clone(), missing: claim.missing.clone() };
+    let avoided = claim.avoided.clone();
+    let repair =
+        RepairDemand { nodes: claim.nodes.clone(), missing: claim.missing.clone(), avoided };
     Demand {
         nodes: 1,
         count: claim.spec.nodes,

@@ -57,8 +57,7 @@ impl Scheduler {
 
     /// The jobs for which nodes are being cleared, or which have a place in a cluster's queue.
     fn promised_jobs(&self, state: &State, sites: &Sites<'_>) -> BTreeSet<JobId> {
-        let claims = self.preemption.claims().iter().chain(self.recalls.claims());
-        let mut jobs: BTreeSet<JobId> = claims.map(|claim| claim.job).collect();
+        let mut jobs: BTreeSet<JobId> = self.claims.clearing().map(|claim| claim.job).collect();
         jobs.extend(state.open_requests().map(|request| request.spec.attempt.job));
         for status in state.peers.keys().filter_map(|peer| sites.status(peer)) {
             jobs.extend(status.requests.keys());

@@ -14,6 +14,7 @@ use federation_state::command::{Assignment, AssignmentPlace};
 use federation_state::rules::fits;
 use federation_state::rules::node_quota::NodeQuota;
 use federation_state::rules::quota::{QuotaExceeded, check};
+use federation_state::rules::setup;
 use federation_state::state::charge::Charge;
 use federation_state::state::{Job, Node, RecordedProof, State};
 use specs::gpu::BurnInTier;
@@ -103,12 +104,16 @@ fn next_hint(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Opt
     if job.rests(at) > Millis::ZERO {
         return Some(backing_off(state, at, job));
     }
+    if setup::avoids_home(state, job, spec, at) {
+        let constraint = "its setup step has just failed here, so it first waits for a peer";
+        return Some(Hint::last(Reason::new(constraint, TIME)));
+    }
     let on_free_nodes = limit_on_free_nodes(state, leader, now, job);
     let mut dry_run = leader.dry_run(now, state, job);
     let closed = match dry_run.decide() {
         Decision::Start { .. } => return behind_other_jobs(state, leader, now, job),
         // `why` reports this before it asks the planner.
-        Decision::Wait(WaitReason::NoStore) => return None,
+        Decision::Wait(WaitReason::NotReady) => return None,
         Decision::Wait(WaitReason::OverQuota(limit)) => {
             let limit = NodeQuota::of(state, job, spec).exceeded.unwrap_or(limit);
             return Some(over_quota(state, &limit, spec));

@@ -413,7 +413,7 @@ fn too_little(resource: &str, count: u32, most: &str, wanted: &str, spec: &JobSp
 }
 
 /// Lists the first few names and counts the rest.
-pub(super) fn list(names: &[impl Display]) -> String {
+pub(crate) fn list(names: &[impl Display]) -> String {
     let named = join(names.iter().take(NAMED_MAX), ", ");
     match names.len().saturating_sub(NAMED_MAX) {
         0 => named,

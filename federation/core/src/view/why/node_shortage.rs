@@ -71,6 +71,9 @@ pub(super) fn why(
 /// count as they last reported.
 pub(super) fn never(state: &State, spec: &JobSpec, rule: &UnmetRule) -> Reason {
     let Reason { mut constraint, change } = messages::never_met(rule, spec);
+    if !spec.excluded_nodes.is_empty() {
+        constraint += " (without the nodes that it excludes)";
+    }
     let mut silent = registered_nodes(state);
     silent.retain(|node| node.suspicion.is_some());
     match silent.as_slice() {

@@ -8,14 +8,15 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use federation_state::rules::host_network;
 use federation_state::rules::quota::{PlannedUse, QuotaExceeded, check};
+use federation_state::rules::{host_network, setup};
 use federation_state::state::charge::Charge;
 use federation_state::state::{Job, Peer, State};
 use specs::id::GpuClass;
 use specs::job::JobSpec;
+use specs::released::reason::TIME;
 use specs::site::PeeringStage;
-use specs::unit::{Instant, Millis};
+use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::client::{SiteCost, SiteWhy};
 
 use super::messages::{NETWORK_RULE, PORTS_RULE, Reason, bytes, money, span};
@@ -55,6 +56,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
             .or_else(|| no_sessions(leader, spec, peer))
             .or_else(|| no_aliases(state, leader, peer))
             .or_else(|| super::credentials::unshared(state, job, spec, &peer.site))
+            .or_else(|| failed_setup(job, peer, leader.wall()).filter(|_| candidate.is_none()))
             .or_else(|| (could_run && job.has_local_checkpoint()).then(local_checkpoint))
             .or_else(|| over_quota(state, job, spec, &quota, candidate))
             .or_else(|| super::files::in_transit(state, leader, job, peer))
@@ -90,6 +92,11 @@ fn network_note(state: &State, spec: &JobSpec, peer: &Peer) -> Option<String> {
     let may_separate = slots.peek().is_none() || slots.any(|slot| slot.separates_networks);
     (state.version >= host_network::SINCE && spec.uses_host_network() && may_separate)
         .then(|| format!("; where networks are separated, {NETWORK_RULE}"))
+}
+
+fn failed_setup(job: &Job, peer: &Peer, at: Timestamp) -> Option<Reason> {
+    setup::avoided_sites(job, at).find(|site| **site == peer.site)?;
+    Some(Reason::new("its setup step has failed there, and another site could run it", TIME))
 }
 
 fn local_checkpoint() -> Reason {

@@ -8,18 +8,15 @@ use federation_state::apply::preemption::{PREEMPTIONS_MAX, still_there};
 use federation_state::rules::node_quota::binding_limit;
 use federation_state::state::{Job, JobPhase, State};
 use specs::job::JobSpec;
-use specs::released::reason::TIME;
-use specs::unit::{Millis, Timestamp};
+use specs::unit::Timestamp;
 use specs::wire::client::{JobState, QueueWhy};
 
 use super::messages::{Reason, join, span};
 use super::{quota, silent_hosts};
 use crate::leader::Leader;
-use crate::leader::queue::backfill::{Backfill, latest_start};
-use crate::leader::queue::held_nodes::RepairClaim;
 use crate::view::{self, deadline, next_step};
 
-/// Empty for a job that has ended, or runs at its full size. Held nodes are as of the last plan.
+/// Empty for a job that has ended, or runs at its full size. Claims are as of the last plan.
 #[must_use]
 pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Vec<QueueWhy> {
     let spec = job.spec();
@@ -31,7 +28,9 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
         return [stopping(state, job, &spec)].into_iter().chain(last_yield(job)).collect();
     };
     if state.is_blocked(job) {
-        return view::dependency::why(state, job, at);
+        let mut found = view::dependency::why(state, job, at);
+        found.extend(view::claims::why(state, leader, at, job));
+        return found;
     }
     let mut found = Vec::new();
     if let Some(stopping) =
@@ -42,12 +41,11 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
         let Reason { constraint, change } = quota::describe(state, &limit, &spec);
         found.push(QueueWhy { constraint, change });
     } else if !leader.prefetches().is_waiting(job.id) {
-        found.extend(held_nodes(state, leader.backfill_for(job), at, job));
         found.extend(super::lending::protected_guests(state, at, &spec));
     }
     found.extend(view::elastic::why(job, &spec, at));
     found.extend(super::prefetch::meanwhile(state, leader, job));
-    found.extend(leader.repair_of(job.id).map(claimed_nodes));
+    found.extend(view::claims::why(state, leader, at, job));
     let reserved = view::reservation::why(state, at, job);
     found.extend(reserved.into_iter().map(|(constraint, change)| QueueWhy { constraint, change }));
     found.extend(last_yield(job).or_else(|| last_preemption(at, job)));
@@ -106,39 +104,4 @@ fn last_preemption(at: Timestamp, job: &Job) -> Option<QueueWhy> {
     };
     let constraint = format!("stopped {seconds} s ago for {}; {next}", preempted.by);
     Some(QueueWhy { constraint, change: String::new() })
-}
-
-fn claimed_nodes(claim: &RepairClaim) -> QueueWhy {
-    let all = claim.nodes.len();
-    let ready = all - claim.missing.len();
-    let site = claim.peer.as_ref().map_or_else(String::new, |peer| format!(" at {peer}"));
-    let constraint = format!(
-        "it is being repaired: {ready} of {all} nodes{site} are kept for it, for at most {} more",
-        span(claim.remaining)
-    );
-    let change = match claim.missing.len() {
-        0 => String::new(),
-        1 => String::from("1 free node; it has the first claim"),
-        nodes => format!("{nodes} free nodes; it has the first claim"),
-    };
-    QueueWhy { constraint, change }
-}
-
-/// The nodes that are held for the job. The answer for the home site names the jobs there.
-fn held_nodes(state: &State, backfill: &Backfill, at: Timestamp, job: &Job) -> Option<QueueWhy> {
-    backfill.position(job.id)?;
-    let hold = backfill.hold().filter(|hold| hold.job == job.id)?;
-    let constraint = match hold.nodes.len() {
-        1 => String::from("1 node is kept for it until it is free"),
-        nodes => format!("{nodes} nodes are kept for it until all of them are free"),
-    };
-    // The planner's estimate from earlier jobs can be wrong by any amount, so it is not shown.
-    let change = match latest_start(state, hold, at) {
-        Some(start) => {
-            let left = span(Millis(start.0.saturating_sub(at.0)));
-            format!("{TIME}: at most {left}, by the time limits of the jobs there")
-        }
-        None => format!("{TIME}: unknown, because jobs there have no time limit"),
-    };
-    Some(QueueWhy { constraint, change })
 }

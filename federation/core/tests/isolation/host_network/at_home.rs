@@ -121,6 +121,40 @@ fn preemption_stops_the_users_of_the_network_and_no_other_job() {
 }
 
 #[test]
+fn a_job_without_gpus_is_preempted_if_its_network_bars_a_higher_priority() {
+    for waiting in [job("beta", 2, 8), job("beta", 2, 1), without_gpus("beta", 2)] {
+        let mut lab = Lab::at_version(2, ClusterVersion::V35);
+        lab.start(1, on_host_network(without_gpus("acme", 1)));
+        lab.start(2, without_gpus("acme", 1));
+        lab.start(3, urgent(waiting));
+        assert_eq!(lab.running(), [2, 3]);
+        lab.finish(3);
+        assert_eq!(lab.running(), [1, 2]);
+        assert_eq!(lab.host.state.jobs.get(&JobId(1)).unwrap().losses, 0);
+    }
+}
+
+#[test]
+fn jobs_with_and_without_gpus_are_preempted_together() {
+    let mut lab = Lab::at_version(1, ClusterVersion::V35);
+    lab.start(1, on_host_network(without_gpus("acme", 1)));
+    lab.start(2, job("acme", 1, 7));
+    lab.start(3, urgent(on_host_network(job("beta", 1, 4))));
+    assert_eq!(lab.running(), [3]);
+}
+
+#[test]
+fn a_job_without_gpus_stays_for_an_equal_priority_and_if_it_is_not_preemptible() {
+    let small = on_host_network(without_gpus("acme", 1));
+    for staying in [urgent(small.clone()), JobSpec { preemptible: Some(false), ..small }] {
+        let mut lab = Lab::at_version(2, ClusterVersion::V35);
+        lab.start(1, staying);
+        lab.start(2, urgent(job("beta", 2, 8)));
+        assert_eq!((lab.running(), lab.attempts(1)), (vec![1], 1));
+    }
+}
+
+#[test]
 fn no_job_is_preempted_while_the_network_stays_taken() {
     for staying in [urgent(job("acme", 1, 1)), without_gpus("acme", 1)] {
         let mut lab = Lab::new(1);

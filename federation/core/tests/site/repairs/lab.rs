@@ -5,7 +5,7 @@ use federation_core::{
     SuspectNode, queue_why, why,
 };
 use specs::id::{Incarnation, JobId, NodeId, Revision};
-use specs::job::JobSpec;
+use specs::job::{FEATURE_VALUE, JobFeature, JobSpec};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, NodeFacts, Outcome};
@@ -52,9 +52,27 @@ impl Lab {
         self.homes.first_mut().unwrap_or(&mut self.host)
     }
 
+    pub(super) fn raise_to(&mut self, version: ClusterVersion) {
+        self.homes.iter_mut().chain([&mut self.host]).for_each(|site| site.raise_to(version));
+    }
+
+    /// Ends the job's attempt at the host.
+    pub(super) fn end(&mut self, id: u128, outcome: &Outcome) {
+        let lease = self.lease(id).unwrap().clone();
+        for part in &lease.parts {
+            let report = ended(lease.id.0, outcome.clone());
+            let ended_at = self.host.wall();
+            let report = AttemptReport { started_at: part.started_at, ended_at, ..report };
+            self.record(part.node.clone(), report);
+        }
+    }
+
     pub(super) fn add_node(&mut self, name: &str, rack: &str) {
-        let facts = NodeFacts { rack: rack.into(), ..NodeFacts::default() };
-        self.host.add_node_with(name, "b200", 8, facts);
+        self.host.add_node_with(name, "b200", 8, facts(rack));
+    }
+
+    pub(super) fn add_home_node(&mut self, name: &str) {
+        self.home().add_node_with(name, "b200", 8, facts(""));
     }
 
     /// Submits a job, and gives it the time to start.
@@ -165,6 +183,12 @@ impl Lab {
     fn suspicion(&self, node: &NodeId) -> Option<Revision> {
         self.host.state.nodes.get(node)?.suspicion
     }
+}
+
+fn facts(rack: &str) -> NodeFacts {
+    let features = [JobFeature::Secrets, JobFeature::Setup];
+    let attributes = features.map(|it| (it.attribute(), FEATURE_VALUE.to_owned())).into();
+    NodeFacts { rack: rack.into(), attributes, ..NodeFacts::default() }
 }
 
 fn new_site(name: &str) -> Site {

@@ -246,9 +246,7 @@ pub fn select_evictions(
     let new = folder.filter(|folder| !state.folders.contains(&folder.id));
     let new = new.filter(|folder| !is_probably_stored(state, folder));
     if let Some(excess) = new.and_then(|folder| excess(state, folder)) {
-        let selected =
-            oldest(state, at, kind, excess.bytes, |id, _| id.account.is_within(&excess.account));
-        return selected.ok_or_else(|| excess.fault());
+        return excess.evictions(state, at, kind).ok_or_else(|| excess.fault());
     }
     if new.is_some() && state.folders.len() >= FOLDERS_MAX {
         let message = format!("the site stores {FOLDERS_MAX} folders, which is the limit");
@@ -261,6 +259,17 @@ pub fn select_evictions(
     selected.ok_or_else(|| {
         no_space(&format!("the store {store} is full: it lacks {}", size_text(bytes)))
     })
+}
+
+/// False if the limits of the job's accounts would refuse another checkpoint as large as its last.
+pub fn has_room_for_checkpoint(state: &State, job: &Job, at: Timestamp) -> bool {
+    let Some(record) = state.job_files.get(&job.id) else { return true };
+    let parts = record.checkpoints.last().into_iter().flat_map(|checkpoint| &checkpoint.parts);
+    let folders = parts.filter_map(|part| folder_of(state, job.id, record, part));
+    let next =
+        folders.reduce(|sum, it| Folder { bytes: sum.bytes.saturating_add(it.bytes), ..sum });
+    let excess = next.and_then(|folder| excess(state, &folder));
+    excess.is_none_or(|excess| excess.evictions(state, at, WriteKind::File).is_some())
 }
 
 /// True if an unprotected folder is worth less than a recent log.
@@ -395,6 +404,10 @@ fn stored_size<'a>(state: &State, folders: impl Iterator<Item = &'a Folder>, new
 }
 
 impl LimitExcess {
+    fn evictions(&self, state: &State, at: Timestamp, kind: WriteKind) -> Option<Vec<FolderId>> {
+        oldest(state, at, kind, self.bytes, |id, _| id.account.is_within(&self.account))
+    }
+
     pub(crate) fn fault(&self) -> Fault {
         let max = size_text(self.max_bytes);
         let lacking = size_text(self.bytes);

@@ -58,10 +58,8 @@ struct JoinedNetworks {
 pub(crate) enum Pool {
     /// Nodes that belong to exactly these reservations.
     Reserved(Vec<ReservationName>),
-    /// Nodes that are held for a waiting job. Only jobs that end in time may use them.
-    Backfill,
-    /// The same for a waiting job without GPUs.
-    CpuBackfill,
+    /// Nodes that backfill claims. Only jobs that end by this time may use them.
+    Backfill(Timestamp),
     /// Nodes that no job may use.
     Withheld,
     /// Nodes that take no guests. The pool exists only while GPUs are offered to peers.
@@ -131,7 +129,7 @@ impl Capacity {
 
 impl PlanView<'_> {
     /// Moves nodes from the shared pool to `pool`. Nodes in other pools stay there. The pool sees
-    /// the allocations in `state`, not those of this view.
+    /// the allocations in `state`, not those of this view: see [`Self::allocated_nodes`].
     pub(crate) fn move_to(&mut self, state: &State, pool: Pool, nodes: &[NodeId]) {
         let is_indexed = !matches!(pool, Pool::Withheld | Pool::BarsGuests);
         let target = self.pools.entry(pool).or_default();
@@ -158,6 +156,12 @@ impl PlanView<'_> {
                 }
             }
         }
+    }
+
+    /// The nodes on which this view has placed jobs in the shared pool.
+    pub(crate) fn allocated_nodes(&self) -> BTreeSet<&NodeId> {
+        let parts = self.taken.iter().flat_map(|placement| &placement.parts);
+        parts.filter_map(|part| self.owners.get(usize::try_from(part.node.0).ok()?)).collect()
     }
 
     /// Moves the shared nodes that take no guests to [`Pool::BarsGuests`]. Linear in these nodes.
@@ -314,6 +318,17 @@ impl PlanView<'_> {
         self.set_pools_usable(true);
         let result = query(self.capacity);
         self.set_pools_usable(false);
+        result
+    }
+
+    /// Runs `query` on the shared pool together with these nodes of other pools.
+    pub(crate) fn sharing<T>(&mut self, nodes: &[NodeId], query: impl FnOnce(&mut Self) -> T) -> T {
+        let wanted: BTreeSet<NodeIndex> = self.node_numbers(nodes).collect();
+        let members = self.pools.values().flat_map(|pool| &pool.members);
+        let pooled: Vec<NodeIndex> = members.filter(|it| wanted.contains(it)).copied().collect();
+        set_usable(&mut self.capacity.index, &pooled, true);
+        let result = query(self);
+        set_usable(&mut self.capacity.index, &pooled, false);
         result
     }
 

@@ -15,7 +15,7 @@ use specs::unit::{GpuCount, Timestamp};
 use specs::wire::peer::{Demand, ElasticDemand, RepairDemand};
 
 use crate::leader::placement::capacity::plan_view::PlanView;
-use crate::leader::placement::replacements::{RankCandidate, fill};
+use crate::leader::placement::replacements::{NodeRisk, RankCandidate, fill};
 
 /// The nodes that repairs of these demands already have.
 pub(crate) fn kept_nodes(demands: &[Demand]) -> impl Iterator<Item = &NodeId> {
@@ -59,7 +59,9 @@ impl<'a> ReplacementSearch<'a> {
         capacity: &PlanView<'_>,
     ) -> Vec<RankCandidate<'a>> {
         let mut ranks: Vec<_> = repair.ranks().map(|kept| Some(self.present(kept?))).collect();
-        let others = self.state.nodes.values().filter(|node| !taken.contains(&node.id));
+        let avoided: BTreeSet<&NodeId> = repair.avoided.iter().collect();
+        let others = self.state.nodes.values();
+        let others = others.filter(|it| !taken.contains(&it.id) && !avoided.contains(&it.id));
         let spares = others.filter_map(|node| self.candidate(node, capacity));
         fill(&mut ranks, spares.collect(), self.needs.together.as_ref());
         ranks.into_iter().flatten().filter(|it| !taken.contains(it.node)).collect()
@@ -111,7 +113,7 @@ impl<'a> ReplacementSearch<'a> {
     /// A node that the gang already has.
     fn present(&self, node: &'a NodeId) -> RankCandidate<'a> {
         let facts = self.state.nodes.get(node).map(|node| &*node.facts);
-        RankCandidate { node, facts, delay: 0, lacking_gpus: 0, is_offender: false }
+        RankCandidate { node, facts, delay: 0, lacking_gpus: 0, risk: NodeRisk::default() }
     }
 
     fn candidate(&self, node: &'a Node, capacity: &PlanView<'_>) -> Option<RankCandidate<'a>> {
@@ -133,7 +135,7 @@ impl<'a> ReplacementSearch<'a> {
             facts: Some(&node.facts),
             delay: wanted.minus(free).0.into(),
             lacking_gpus: wanted.min(free).0,
-            is_offender: node.history.is_offender,
+            risk: NodeRisk { stalls: 0, is_offender: node.history.is_offender },
         })
     }
 

@@ -13,7 +13,7 @@ use super::Planner;
 use crate::leader::placement::capacity::plan_view::AskKey;
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::replacements::keep_ranks;
-use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::claims::RepairClaim;
 
 impl Planner<'_, '_> {
     /// Allocates GPUs at the home site, without a quota check. A job can use its own claim, and the
@@ -46,7 +46,7 @@ impl Planner<'_, '_> {
 
     /// Keeps later jobs of its account from using the quota of a job that waits with a claim.
     pub(super) fn hold_quota(&mut self, job: &Job) {
-        let Some(claim) = self.inputs.repair_of(job.id) else { return };
+        let Some(claim) = self.inputs.claims.repair_of(job.id) else { return };
         let at_home = claim.nodes.iter().filter(|_| claim.peer.is_none());
         if job.is_queued() {
             let charge = Charge::new(job, &claim.spec, Some(claim.class.clone()));
@@ -68,8 +68,7 @@ impl Planner<'_, '_> {
         if self.is_optional_size(request) {
             return false;
         }
-        let preemptions = self.inputs.claims.iter().filter(|it| it.job == request.job.id);
-        let mut nodes = preemptions.flat_map(|preemption| &preemption.nodes);
+        let mut nodes = self.inputs.claims.cleared_for(request.job.id).into_iter().flatten();
         claim.is_open_to(self.state, request.job, &request.pending.spec, &self.quota_taken)
             || (claim.yields_to(&request.pending.spec) && nodes.any(|id| claim.held.contains(id)))
     }
@@ -94,7 +93,7 @@ impl Planner<'_, '_> {
             }
         }
         self.hold_claims_except(usable);
-        let preemptions = self.inputs.claims.iter().filter(|it| it.job != claim.job);
+        let preemptions = self.inputs.claims.clearing().filter(|it| it.job != claim.job);
         let promised = preemptions.flat_map(|preemption| &preemption.nodes);
         self.capacity.hide(promised.filter(|id| !claim.held.contains(id)));
         let (class, parts) = self.place_in_pools(request, key)?;

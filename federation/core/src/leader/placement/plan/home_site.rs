@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use federation_state::command::PartPlan;
 use federation_state::rules::node_quota::{NodeQuota, largest_node};
 use federation_state::rules::quota::{QuotaExceeded, counts_reservations};
-use federation_state::rules::{self, cpu_jobs, fits};
+use federation_state::rules::{self, cpu_jobs, fits, setup};
 use federation_state::state::charge::Charge;
 use federation_state::state::{Job, State};
 use specs::id::{GpuClass, JobId, NodeId, ReservationName};
@@ -16,7 +16,7 @@ use super::Planner;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::{AskKey, NodeFilter, PlanView, Pool};
 use crate::leader::placement::pending_jobs::Request;
-use crate::leader::queue::fair_share::FairShareInputs;
+use crate::leader::queue::claims::Claims;
 
 /// How long a job whose pull has failed waits for another node or for a grant, beyond the time
 /// after which it may spill.
@@ -35,7 +35,7 @@ enum ReservedPools<'a> {
 impl Planner<'_, '_> {
     /// Allocates GPUs at the home site. The pools are tried in this order:
     ///
-    /// 1. Nodes held for another job, if this job ends before they are needed.
+    /// 1. Nodes that backfill claims for another job, if this job ends before they are needed.
     /// 2. Nodes in an active reservation of the job's account.
     /// 3. The shared pool.
     /// 4. Reserved nodes that are not needed yet.
@@ -61,11 +61,12 @@ impl Planner<'_, '_> {
         }
         if let Some(name) = &spec.reservation {
             self.state.reservations.get(name).filter(|named| named.is_on(self.inputs.at))?;
-            return self.take_reserved(request, key, &quota.too_large, ReservedPools::Named(name));
+            let excluded = &quota.excluded_with(spec, &spec.excluded_nodes);
+            return self.take_reserved(request, key, excluded, ReservedPools::Named(name));
         }
         let excluded =
             excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at);
-        let excluded = &quota.excluded_with(excluded);
+        let excluded = &quota.excluded_with(spec, &excluded);
         let with_held = self.with_held_nodes(request, excluded);
         self.take_backfill(spec, key, excluded)
             .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Active))
@@ -89,7 +90,8 @@ impl Planner<'_, '_> {
         let quota = self.node_quota(request, &charge);
         let avoided =
             excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at);
-        self.take_reserved(request, key, &quota.excluded_with(avoided), ReservedPools::Active)
+        let excluded = quota.excluded_with(&pending.spec, &avoided);
+        self.take_reserved(request, key, &excluded, ReservedPools::Active)
     }
 
     /// The key for places outside reservations, where their unused GPUs count in the quota.
@@ -124,18 +126,16 @@ impl Planner<'_, '_> {
         key: &AskKey,
         excluded: &[NodeId],
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
-        let FairShareInputs { hold, cpu_hold, at, .. } = self.inputs;
-        let is_in_time = hold.as_ref().is_some_and(|hold| hold.leaves_in_time(spec, *at));
-        let is_in_time_for_cpus = spec.is_cpu_only()
-            && cpu_hold.as_ref().is_some_and(|hold| hold.leaves_in_time(spec, *at));
-        if !is_in_time && !is_in_time_for_cpus {
+        if spec.time_limit == Millis::ZERO {
             return None;
         }
-        self.capacity.take_from_pools(spec, key, excluded, |pool| match pool {
-            Pool::Backfill => is_in_time,
-            Pool::CpuBackfill => is_in_time_for_cpus,
-            Pool::Reserved(_) | Pool::Withheld | Pool::BarsGuests => false,
-        })
+        let ends_at = self.inputs.at.0.saturating_add(spec.time_limit.plus(spec.grace).0);
+        self.capacity.take_from_pools(
+            spec,
+            key,
+            excluded,
+            |pool| matches!(pool, Pool::Backfill(needed_at) if ends_at <= needed_at.0),
+        )
     }
 
     fn take_reserved(
@@ -183,48 +183,51 @@ impl Planner<'_, '_> {
     }
 }
 
-/// Removes the nodes that are held for a waiting job from the shared pool. Such a job comes first
-/// in the queue, so the plan has allocated nothing on them yet.
-pub(crate) fn hold_nodes(
-    state: &State,
-    inputs: &FairShareInputs,
-    capacity: &mut PlanView<'_>,
-    job: JobId,
-) {
-    let (pool, nodes) = if let Some(claim) = inputs.claims.iter().find(|claim| claim.job == job) {
-        (Pool::Withheld, &claim.nodes)
-    } else if let Some(hold) = inputs.hold.as_ref().filter(|hold| hold.job == job) {
-        (Pool::Backfill, &hold.nodes)
-    } else if let Some(hold) = inputs.cpu_hold.as_ref().filter(|hold| hold.job == job) {
-        (Pool::CpuBackfill, &hold.nodes)
-    } else {
-        return;
-    };
-    let is_shared_with_short_jobs = !capacity.is_for_cpu_jobs() && pool == Pool::Backfill;
-    let mut nodes = nodes.clone();
-    // The index of a new pool would not have the allocations of claims.
-    for repair in inputs.repairs_at_home().filter(|_| is_shared_with_short_jobs) {
-        // The plan has yet to visit a preempted job.
-        if repair.preemptor.is_some() {
-            nodes.retain(|id| !repair.held.contains(id));
-            continue;
+/// Removes the whole nodes that a waiting job claims from the shared pool.
+pub(crate) fn hold_nodes(state: &State, claims: &Claims, capacity: &mut PlanView<'_>, job: JobId) {
+    let Some(claim) = claims.of_job(job).find(|claim| claim.has_whole_nodes()) else { return };
+    let pool = claim.ends_at.map_or(Pool::Withheld, Pool::Backfill);
+    let mut nodes = claim.nodes.clone();
+    if claim.is_cpu_only != capacity.is_for_cpu_jobs() {
+        let Some(spec) = state.jobs.get(&job).filter(|_| !claim.is_cpu_only).map(Job::spec) else {
+            return;
+        };
+        // Jobs without GPUs may use the nodes on which they cannot delay the owner.
+        nodes.retain(|id| state.nodes.get(id).is_some_and(|it| cpu_jobs::can_delay(it, &spec)));
+    }
+    let mut allocated = capacity.allocated_nodes();
+    for repair in claims.repairs_at_home().filter(|_| claim.is_backfill()) {
+        match repair.preemptor {
+            _ if capacity.is_for_cpu_jobs() => {}
+            // The plan has yet to visit a preempted job.
+            Some(_) => nodes.retain(|id| !repair.held.contains(id)),
+            None => allocated.extend(&repair.held),
         }
-        let claimed: Vec<NodeId> =
-            nodes.iter().filter(|id| repair.held.contains(id)).cloned().collect();
-        capacity.move_to(state, Pool::Withheld, &claimed);
     }
-    if !capacity.is_for_cpu_jobs() || pool == Pool::CpuBackfill {
-        return capacity.move_to(state, pool, &nodes);
-    }
-    // Jobs without GPUs may use the nodes on which they cannot delay the holder.
-    let Some(spec) = state.jobs.get(&job).map(Job::spec) else { return };
-    nodes.retain(|id| state.nodes.get(id).is_some_and(|node| cpu_jobs::can_delay(node, &spec)));
+    // The index of a new pool would not have these allocations.
+    let in_use: Vec<NodeId> = nodes.iter().filter(|id| allocated.contains(id)).cloned().collect();
+    capacity.move_to(state, Pool::Withheld, &in_use);
     capacity.move_to(state, pool, &nodes);
+}
+
+/// The nodes that the job excludes, and those that it avoids for the time being.
+pub(super) fn excluded_nodes(
+    state: &State,
+    capacity: &mut PlanView<'_>,
+    request: Request<'_>,
+    closed: &[GpuClass],
+    at: Timestamp,
+) -> Vec<NodeId> {
+    let spec = &*request.pending.spec;
+    if setup::avoids_home(state, request.job, spec, at) {
+        return state.nodes.keys().cloned().collect();
+    }
+    [spec.excluded_nodes.as_slice(), avoided_nodes(state, capacity, request, closed, at)].concat()
 }
 
 /// The nodes that have refused the job, provided that other nodes could ever hold it. After a failed
 /// pull, other nodes and peers are preferred only for a while.
-pub(super) fn excluded_nodes<'a>(
+fn avoided_nodes<'a>(
     state: &State,
     capacity: &mut PlanView<'_>,
     request: Request<'a>,
@@ -247,7 +250,8 @@ pub(super) fn excluded_nodes<'a>(
     }
     let never =
         if closed.is_empty() { Vec::new() } else { rules::quota::never(state, request.job, spec) };
-    if capacity.could_hold_elsewhere(avoided, spec, &never) { avoided } else { &[] }
+    let excluded = [spec.excluded_nodes.as_slice(), avoided].concat();
+    if capacity.could_hold_elsewhere(&excluded, spec, &never) { avoided } else { &[] }
 }
 
 /// True if the home site could ever run the job. `closed` are the classes that quota excludes now.

@@ -15,7 +15,6 @@ use crate::leader::placement::interner;
 use crate::leader::placement::node_caches::PreferredNodes;
 use crate::leader::placement::pending_jobs::{LOOKED_AT_MAX, Request};
 use crate::leader::placement::prefetches::{PrefetchTarget, Prefetches};
-use crate::leader::queue::fair_share::FairShareInputs;
 
 /// Further jobs do not wait for their inputs, so that a plan still reaches the jobs behind them.
 const WAITING_MAX: usize = LOOKED_AT_MAX / 2;
@@ -110,7 +109,8 @@ impl<'a> Planner<'a, '_> {
         if yielding.jobs.contains(&job.id) {
             return true;
         }
-        if has_claim(self.inputs, job.id) || job.queue_key().rank <= yielding.first.rank {
+        if self.inputs.claims.has_caused_stop(job.id) || job.queue_key().rank <= yielding.first.rank
+        {
             return false;
         }
         self.hold_nodes(job.id);
@@ -132,23 +132,18 @@ impl<'a> Planner<'a, '_> {
     /// The nodes that are being cleared for the job, while other jobs wait for their inputs. It
     /// comes first in the queue, and would otherwise take their GPUs.
     fn confining_claim(&self, job: JobId) -> Option<&'a [NodeId]> {
-        let claim = self.inputs.claims.iter().find(|claim| claim.job == job)?;
+        let nodes = self.inputs.claims.cleared_for(job)?;
         let has_waiting = self.input_rules?.prefetches.at(None).any(|it| it.is_waiting);
-        (has_waiting && self.inputs.repair_of(job).is_none()).then_some(claim.nodes.as_slice())
+        (has_waiting && self.inputs.claims.repair_of(job).is_none()).then_some(nodes)
     }
 
+    /// None for a job whose claim could expire during a wait.
     fn input_rules_for(&self, request: Request<'_>) -> Option<InputRules<'a>> {
         self.input_rules.filter(|_| {
-            !request.pending.large_inputs.is_empty() && !has_claim(self.inputs, request.job.id)
+            !request.pending.large_inputs.is_empty()
+                && !self.inputs.claims.has_caused_stop(request.job.id)
         })
     }
-}
-
-/// True if GPUs were cleared or kept for the job. Its claim could expire during a wait.
-fn has_claim(inputs: &FairShareInputs, job: JobId) -> bool {
-    inputs.repair_of(job).is_some()
-        || inputs.claims.iter().chain(&inputs.cpu_claims).any(|claim| claim.job == job)
-        || inputs.returning.contains(&job)
 }
 
 /// True if the job prefers some nodes for its whole run, which outweighs one copy.

@@ -183,7 +183,7 @@ impl<'a> PeerPlanner<'a> {
         // Once per distinct request: this walks all borrowed GPUs.
         if expired_for >= hold_after
             && timer.available_nodes == 0
-            && self.inputs.repair_of(job.id).is_none()
+            && self.inputs.claims.repair_of(job.id).is_none()
             && self.hold_tried.insert(AskKey { network: None, ..key.clone() })
         {
             self.hold_nodes(request, &key.closed, &timer.scores);
@@ -199,7 +199,7 @@ impl<'a> PeerPlanner<'a> {
         quota: &PlannedUse,
     ) -> Option<(GpuClass, LoanPlan)> {
         let Request { job, pending } = request;
-        let claim = self.inputs.repair_of(job.id)?;
+        let claim = self.inputs.claims.repair_of(job.id)?;
         let peer = claim.peer.as_ref()?;
         let scores = self.sites.scores(job, pending);
         let candidate =
@@ -281,7 +281,8 @@ impl<'a> PeerPlanner<'a> {
                 best_with_room.get_or_insert(candidate.total);
             }
         }
-        if !avoids_a_site && !self.input_rules.needs_cached_inputs(request) {
+        let has_own_scores = request.job.own_failures > 0;
+        if !avoids_a_site && !has_own_scores && !self.input_rules.needs_cached_inputs(request) {
             self.full.insert(key.clone());
         }
         None
@@ -316,7 +317,7 @@ impl<'a> PeerPlanner<'a> {
         entry.or_insert_with(|| {
             let mut borrowed = BorrowedGpus::of(self.state, site, None, self.inputs.at);
             for claim in
-                self.inputs.repairs.iter().filter(|claim| claim.peer.as_ref() == Some(site))
+                self.inputs.claims.repairs().filter(|claim| claim.peer.as_ref() == Some(site))
             {
                 borrowed.retain_nodes(|node| !claim.held.contains(node));
             }

@@ -9,6 +9,7 @@ use specs::id::{GpuClass, NodeId};
 use super::Planner;
 use crate::leader::placement::capacity::plan_view::AskKey;
 use crate::leader::placement::pending_jobs::Request;
+use crate::leader::queue::claims::ClaimKind;
 
 impl Planner<'_, '_> {
     /// Allocates GPUs at the home site. `key` is that of the job's size in the queue.
@@ -41,23 +42,28 @@ impl Planner<'_, '_> {
     pub(super) fn is_optional_size(&self, request: Request<'_>) -> bool {
         let spec = &request.pending.spec;
         spec.nodes > spec.min_nodes()
-            && self.inputs.repair_of(request.job.id).is_none_or(|it| spec.nodes > it.ready_nodes())
+            && self
+                .inputs
+                .claims
+                .repair_of(request.job.id)
+                .is_none_or(|it| spec.nodes > it.ready_nodes())
     }
 
-    /// For an optional size, adds the nodes of the holders that the plan visits after this job.
+    /// For an optional size and for a job that was called back, adds the nodes of the claims that
+    /// the plan visits later.
     pub(super) fn with_held_nodes<'n>(
         &self,
         request: Request<'_>,
         excluded: &'n [NodeId],
     ) -> Cow<'n, [NodeId]> {
         let mut all = Cow::Borrowed(excluded);
-        if !self.is_optional_size(request) || request.pending.spec.is_cpu_only() {
+        let claims = &self.inputs.claims;
+        let is_returning = claims.get(request.job.id, ClaimKind::CallBack).is_some();
+        if !(self.is_optional_size(request) || is_returning) || request.pending.spec.is_cpu_only() {
             return all;
         }
-        let claims = self.inputs.claims.iter().map(|claim| (claim.job, &claim.nodes));
-        let held = claims.chain(self.inputs.hold.iter().map(|hold| (hold.job, &hold.nodes)));
-        for (_, nodes) in held.filter(|(holder, _)| *holder != request.job.id) {
-            all.to_mut().extend_from_slice(nodes);
+        for claim in claims.on_whole_nodes().filter(|claim| claim.job != request.job.id) {
+            all.to_mut().extend_from_slice(&claim.nodes);
         }
         all
     }
@@ -80,7 +86,8 @@ impl Planner<'_, '_> {
     /// attempt. Without this wait, the job would start as soon as its minimum had passed.
     pub(super) fn size_after_burn_ins(&self, request: Request<'_>) -> Option<u32> {
         let sizes = request.pending.spec.elastic?;
-        let claim = self.inputs.repairs_at_home().find(|claim| claim.job == request.job.id)?;
+        let claim =
+            self.inputs.claims.repairs_at_home().find(|claim| claim.job == request.job.id)?;
         let nodes = claim.held.iter().filter_map(|id| self.state.nodes.get(id));
         let mut gpus = nodes.flat_map(|node| &node.gpus);
         gpus.find(|gpu| !gpu.is_fit() && !gpu.has_failed() && gpu.withheld.is_none())?;

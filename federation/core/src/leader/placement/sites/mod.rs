@@ -30,6 +30,8 @@ use core::cell::{OnceCell, RefCell};
 use core::cmp::Reverse;
 
 use federation_state::rules::capacity::could_hold;
+use federation_state::rules::reservation::could_hold_part;
+use federation_state::rules::setup;
 use federation_state::rules::{credentials, engines, fits, peer_proofs, recall, residency};
 use federation_state::state::{Job, Peer, State};
 use specs::fault::Fault;
@@ -316,11 +318,27 @@ impl<'a> Sites<'a> {
                 self.add_candidates(job, spec, peer, run, &mut candidates);
             }
         }
+        self.avoid_failed_setups(job, spec, &mut candidates);
         candidates.sort_by(|one, other| order_of(one).cmp(&order_of(other)));
         let home = candidates.first().map_or(MicroEuro::ZERO, |best| self.home_rate(&best.class));
         let patience = self.patience(job, spec, run, candidates.first());
         let least = self.state.terms().spill_after;
         SiteScores { candidates, patience, least, run, home }
+    }
+
+    /// Removes the sites at which the job's setup step has failed, if another site could run it.
+    fn avoid_failed_setups(&self, job: &Job, spec: &JobSpec, candidates: &mut Vec<SiteCandidate>) {
+        let avoided: Vec<&SiteId> = setup::avoided_sites(job, self.at).collect();
+        if avoided.is_empty() {
+            return;
+        }
+        let mut nodes = self.state.nodes.values().filter(|node| could_hold_part(node, spec));
+        let has_home = self.state.own().is_some_and(|own| !avoided.contains(&own))
+            && fits::may_be_here(self.state, spec)
+            && nodes.nth(spec.nodes.saturating_sub(1) as usize).is_some();
+        if has_home || candidates.iter().any(|it| it.could_hold && !avoided.contains(&&it.site)) {
+            candidates.retain(|it| !avoided.contains(&&it.site));
+        }
     }
 
     /// True if either side has paused the peering.
@@ -455,6 +473,9 @@ impl<'a> Sites<'a> {
     ) -> Millis {
         let least = self.state.terms().spill_after;
         let Some(best) = best else { return least };
+        if setup::avoids_home(self.state, job, spec, self.at) {
+            return least;
+        }
         let weights = &self.rates().weights;
         let there = cost::over(best.rate, run).plus(cost::over(weights.wait, best.transfer));
         let more = there.minus(cost::over(self.home_rate(&best.class), run));
@@ -514,6 +535,10 @@ fn key(job: &Job, pending: &PendingJob) -> Arc<[u8]> {
     for host in refusals(job) {
         key.extend_from_slice(host.as_str().as_bytes());
         key.push(0);
+    }
+    // Its scores depend on where and when that step has failed.
+    if pending.spec.setup.is_some() && job.own_failures > 0 {
+        key.extend_from_slice(&job.id.0.to_be_bytes());
     }
     key.extend_from_slice(pending.charge.account.as_str().as_bytes());
     key.into()

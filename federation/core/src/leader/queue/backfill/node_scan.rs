@@ -11,11 +11,11 @@ use federation_state::rules::quota::PlannedUse;
 use federation_state::rules::{self, fits, host_network};
 use federation_state::state::cpu_memory::CpuMemory;
 use federation_state::state::{Gpu, Job, Lease, Node, State};
-use specs::id::{GpuClass, JobId, LeaseId, NodeId};
+use specs::id::{GpuClass, LeaseId, NodeId};
 use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::Timestamp;
 
-use crate::leader::queue::held_nodes::{BackfillHold, RepairClaim};
+use crate::leader::queue::claims::{Claim, ClaimReason, RepairClaim};
 use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
 
 /// The node's hall, and its hall, rack or domain; none if the job does not require colocation.
@@ -23,6 +23,13 @@ type NodePlace = Option<(String, String)>;
 
 /// The time from which a node could hold the job, and the node.
 type ReadyNode = (u64, NodeId);
+
+/// The nodes on which a job could start first.
+struct SoonestNodes {
+    class: Option<GpuClass>,
+    nodes: Vec<NodeId>,
+    ready_at: u64,
+}
 
 /// How a forecast counts the GPUs that lack only a current proof.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +45,7 @@ pub(crate) struct NodeScan {
     nodes: usize,
     /// GPUs per node.
     gpus: usize,
-    /// The classes that the job's quota excludes.
+    /// The classes that the job's quota excludes, or that it may not claim.
     closed: Vec<GpuClass>,
     /// The nodes that the job must not use.
     excluded: BTreeSet<NodeId>,
@@ -54,9 +61,15 @@ pub(crate) struct NodeScan {
 
 impl NodeScan {
     /// None if the job cannot hold nodes, as when it is over its quota.
-    pub(super) fn new(state: &State, job: &Job, excluded: BTreeSet<NodeId>) -> Option<Self> {
+    pub(super) fn new(
+        state: &State,
+        job: &Job,
+        excluded: BTreeSet<NodeId>,
+        taken_classes: &[GpuClass],
+    ) -> Option<Self> {
         let spec = job.placement_spec();
-        let closed = PlannedUse::default().closed(state, job, &spec).ok()?;
+        let mut closed = PlannedUse::default().closed(state, job, &spec).ok()?;
+        closed.extend_from_slice(taken_classes);
         let nodes = usize::try_from(spec.nodes).ok()?;
         let gpus = usize::try_from(spec.gpus_per_node.0).ok()?;
         let ends = BTreeMap::new();
@@ -123,7 +136,7 @@ impl NodeScan {
         for node in nodes.iter().filter_map(|id| state.nodes.get(id)) {
             self.scan_node(state, at, node);
         }
-        let (_, ready) = self.soonest()?;
+        let ready = self.soonest()?.ready_at;
         (ready < UNKNOWN).then_some(Timestamp(ready))
     }
 
@@ -161,6 +174,7 @@ impl NodeScan {
     fn suits(&self, node: &Node) -> bool {
         let needs = &self.spec.needs;
         node.is_usable()
+            && !self.spec.excludes(&node.id)
             && fits::has_attributes(needs, &node.facts)
             && !(needs.exclusive && node.gpus.iter().any(|gpu| gpu.grant.is_some()))
     }
@@ -305,17 +319,15 @@ impl NodeScan {
         leases
     }
 
-    /// Holds the nodes that become free soonest. Without a forecast, only an overdue job holds
-    /// nodes.
-    pub(super) fn into_hold(self, job: JobId, is_overdue: bool) -> Option<BackfillHold> {
-        let (mut nodes, ready) = self.soonest()?;
-        nodes.sort();
-        let starts_at = (ready < UNKNOWN).then_some(Timestamp(ready));
-        let hold = BackfillHold { job, nodes, starts_at, is_overdue };
-        (starts_at.is_some() || is_overdue).then_some(hold)
+    /// Claims the nodes that become free soonest. Without a forecast, only an overdue job does.
+    pub(super) fn into_claim(self, job: &Job, is_overdue: bool) -> Option<Claim> {
+        let SoonestNodes { class, nodes, ready_at } = self.soonest()?;
+        let ends_at = (ready_at < UNKNOWN).then_some(Timestamp(ready_at));
+        let claim = Claim::new(job, nodes, ClaimReason::Backfill { class, is_overdue });
+        (ends_at.is_some() || is_overdue).then_some(Claim { ends_at, ..claim })
     }
 
-    fn soonest(self) -> Option<(Vec<NodeId>, u64)> {
+    fn soonest(self) -> Option<SoonestNodes> {
         let mut by_class: BTreeMap<Option<GpuClass>, Vec<Vec<ReadyNode>>> = BTreeMap::new();
         for ((class, _), mut ready) in self.ready {
             ready.sort_unstable();
@@ -323,8 +335,11 @@ impl NodeScan {
         }
         let group = self.spec.needs.together.as_ref().map_or(0, |it| it.group_nodes);
         let group = usize::try_from(group).ok().filter(|group| *group > 0).unwrap_or(self.nodes);
-        let found = by_class.into_values().filter_map(|all| soonest(all, self.nodes, group));
-        found.min_by_key(|(_, last)| *last)
+        let found = by_class.into_iter().filter_map(|(class, all)| {
+            let (nodes, ready_at) = soonest(all, self.nodes, group)?;
+            Some(SoonestNodes { class, nodes, ready_at })
+        });
+        found.min_by_key(|it| it.ready_at)
     }
 }
 

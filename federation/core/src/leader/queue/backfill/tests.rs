@@ -14,6 +14,7 @@ use specs::site::{SiteSpec, Terms};
 use specs::unit::GpuCount;
 
 use super::*;
+use crate::leader::queue::fair_share::FairShareInputs;
 use specs::id::NodeId;
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
@@ -114,16 +115,33 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
     state
 }
 
-fn chosen(state: &State, budget: usize) -> Option<BackfillHold> {
-    let candidates = [JobId(7), JobId(1)].map(|job| Candidate { job, is_overdue: false }).into();
-    let mut choice = NodeChoice { at: AT, candidates, scan: None };
-    let jobs = PendingJobs::default();
-    let nothing = BarredNodes { jobs: &jobs, claims: &[], set_aside: &[] };
+/// The claim of the waiting job after a choice, given its earlier one.
+fn choose(state: &State, at: Timestamp, before: Option<&Claim>, budget: usize) -> Option<Claim> {
+    let mut jobs = PendingJobs::default();
+    let job = state.jobs.get(&JobId(1)).unwrap();
+    jobs.visit(state, &FairShareInputs::default(), job);
+    let inputs = BackfillInputs { state, capacity: &Capacity::default(), jobs: &jobs };
+    let mut claims = Claims::default();
+    claims.replace(ClaimKind::Backfill, before.cloned());
+    let priority = job.spec.priority();
+    let candidates = [JobId(7), job.id].map(|job| Candidate { job, priority, is_overdue: false });
+    let mut choice =
+        NodeChoice { at, candidates: candidates.into(), scan: None, chosen: Vec::new() };
     loop {
-        if let Poll::Ready(chosen) = choice.resume(state, &nothing, budget) {
-            return chosen;
+        let mut left = budget;
+        if choice.resume(inputs, &claims, &mut left).is_ready() {
+            return choice.chosen.pop();
         }
     }
+}
+
+fn chosen(state: &State, budget: usize) -> Option<Claim> {
+    choose(state, AT, None, budget)
+}
+
+fn may_start(claim: &Claim, at: Timestamp, state: &State) -> bool {
+    let lasting = Claim { ends_at: None, ..claim.clone() };
+    choose(state, at, Some(&lasting), usize::MAX).is_some()
 }
 
 #[test]
@@ -140,16 +158,11 @@ fn nodes_stay_held_while_the_job_could_start_on_them() {
     }
     let hold = chosen(&state, usize::MAX).unwrap();
     assert_eq!(hold.nodes, [node(0), node(2)]);
-    let jobs = PendingJobs::default();
-    let nothing = BarredNodes { jobs: &jobs, claims: &[], set_aside: &[] };
-    assert!(may_start(&hold, AT, &state, &nothing));
-    assert!(
-        !may_start(&hold, Timestamp(AT.0 + 60_001), &state, &nothing),
-        "the proofs are too old"
-    );
+    assert!(may_start(&hold, AT, &state));
+    assert!(!may_start(&hold, Timestamp(AT.0 + 60_001), &state), "the proofs are too old");
     let gpu = &mut state.agreed.nodes.get_mut(&node(2)).unwrap().gpus[1];
     gpu.proven = Some(RecordedProof { tier: BurnInTier::T2, ..proven });
-    assert!(!may_start(&hold, AT, &state, &nothing), "a shorter burn-in followed");
+    assert!(!may_start(&hold, AT, &state), "a shorter burn-in followed");
 }
 
 #[test]
@@ -183,7 +196,7 @@ proptest! {
             (nodes, starts_at)
         });
         for budget in [budget, usize::MAX] {
-            let found = chosen(&state, budget).map(|hold| (hold.nodes, hold.starts_at));
+            let found = chosen(&state, budget).map(|hold| (hold.nodes, hold.ends_at));
             prop_assert_eq!(&found, &expected);
         }
     }

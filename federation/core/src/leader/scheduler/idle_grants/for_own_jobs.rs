@@ -78,7 +78,7 @@ impl OwnJobReclaimer {
         result: &PlanResult<'_>,
     ) -> Option<ReclaimGpus> {
         let may_hold_networks = host_network::applies(state)
-            && (!result.waiting_cpu_jobs.is_empty() || !inputs.repairs.is_empty());
+            && (!result.waiting_cpu_jobs.is_empty() || inputs.claims.iter().next().is_some());
         let is_any_waiting = !result.waiting.is_empty() || may_hold_networks;
         if state.version < SINCE || state.grants.is_empty() || !is_any_waiting {
             self.chosen.clear();
@@ -155,7 +155,7 @@ impl OwnJobReclaimer {
             }
             let tried = self.chosen.remove(&job.id).map(|old| old.tried).unwrap_or_default();
             let choice = choose(inputs, &mut capacity, pending, &job.closed, tried);
-            hold_nodes(state, inputs, &mut capacity, job.id);
+            hold_nodes(state, &inputs.claims, &mut capacity, job.id);
             self.chosen.extend(choice.map(|choice| (job.id, choice)));
         }
     }
@@ -163,7 +163,7 @@ impl OwnJobReclaimer {
 
 /// All GPUs of the nodes whose networks are held. A guest on any of them could take the network.
 fn on_held_networks(state: &State, inputs: &FairShareInputs) -> NeededGpus {
-    let ids = held_networks::all(state, inputs).into_iter().flat_map(|hold| hold.nodes);
+    let ids = held_networks::all(state, &inputs.claims).into_iter().flat_map(|hold| hold.nodes);
     let nodes = ids.filter_map(|id| state.nodes.get(&id));
     nodes
         .map(|node| (node.id.clone(), node.gpus.iter().map(|it| it.info.index).collect()))

@@ -23,8 +23,8 @@ use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::{AskKey, NodeFilter};
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::plan::Planner;
+use crate::leader::queue::claims::{Claim, ClaimReason};
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::leader::queue::held_nodes::PendingPreemption;
 use crate::leader::queue::preemption::{PlanResult, supports_preemption};
 
 /// Most jobs of one search for which victims are chosen.
@@ -53,7 +53,7 @@ impl Default for ViewCapacity {
 #[derive(Default)]
 pub(super) struct SearchResult {
     pub commands: Vec<Command>,
-    pub claims: Vec<PendingPreemption>,
+    pub claims: Vec<Claim>,
 }
 
 pub(super) struct RecallSearch<'a> {
@@ -153,7 +153,7 @@ impl<'a> RecallSearch<'a> {
         // Jobs of this site are already being preempted for it.
         let is_preempting = still_there(self.state, request.job).next().is_some();
         let Some(recall) = (!is_preempting).then(|| self.find_victims(request)).flatten() else {
-            if self.inputs.gpu_holders().any(|holder| holder == request.job.id) {
+            if self.inputs.claims.on_whole_nodes().any(|claim| claim.job == request.job.id) {
                 self.holders.push(request.job.id);
             }
             return false;
@@ -436,13 +436,8 @@ impl<'a> RecallSearch<'a> {
         let has_gpus = !request.pending.spec.is_cpu_only();
         let is_vacated = parts.iter().any(|part| self.vacated.contains(&part.node));
         if is_vacated {
-            self.result.claims.push(PendingPreemption {
-                job: request.job.id,
-                nodes: parts.iter().map(|part| part.node.clone()).collect(),
-                class: class.clone(),
-                gpus: request.pending.spec.gpus_per_node.0,
-                victims: Vec::new(),
-            });
+            let nodes = parts.iter().map(|part| part.node.clone()).collect();
+            self.result.claims.push(Claim::new(request.job, nodes, ClaimReason::Recall));
         }
         if is_vacated && has_gpus {
             self.reclaim_idle(request, &parts);

@@ -1,6 +1,6 @@
 //! Finds the survivors and the replacements among this site's own nodes.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use federation_state::rules::lend::count;
@@ -10,9 +10,9 @@ use specs::id::{AccountId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
 
 use super::ClaimRound;
-use crate::leader::placement::replacements::{RankCandidate, fill};
+use crate::leader::placement::replacements::{NodeRisk, RankCandidate, fill, repeated_stalls};
 use crate::leader::queue::backfill::node_scan::{NodeScan, UntestedGpus};
-use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::claims::RepairClaim;
 
 /// The interval between two scans of all nodes, while the same ranks need a replacement.
 const SCAN_INTERVAL: Millis = Millis(2_000);
@@ -31,6 +31,7 @@ pub(super) struct NodeCheck<'a> {
     job: &'a Job,
     account: AccountId,
     scan: NodeScan,
+    stalls: BTreeMap<&'a NodeId, u32>,
 }
 
 pub(super) fn complete(
@@ -52,9 +53,10 @@ pub(super) fn complete(
         return;
     }
 
-    let preemptions = round.preemptions.iter().filter(|it| it.job != job.id);
+    let preemptions = round.claims.clearing().filter(|it| it.job != job.id);
     let promised: BTreeSet<&NodeId> = preemptions.flat_map(|it| &it.nodes).collect();
-    let failed_nodes = ranks.iter().filter(|rank| rank.is_none_or(|it| it.is_offender)).count();
+    let failed_nodes =
+        ranks.iter().filter(|rank| rank.is_none_or(|it| it.risk != NodeRisk::default())).count();
     let mut nodes = search.nodes_to_check(round, claim, failed_nodes);
     nodes.retain(|node| {
         !survivors.contains(&node.id)
@@ -106,7 +108,8 @@ impl SpareSearch {
 
 impl<'a> NodeCheck<'a> {
     pub(super) fn new(state: &'a State, job: &'a Job, claim: &RepairClaim, at: Timestamp) -> Self {
-        Self { state, at, job, account: job.account(), scan: NodeScan::for_repair(claim, at) }
+        let scan = NodeScan::for_repair(claim, at);
+        Self { state, at, job, account: job.account(), scan, stalls: repeated_stalls(job) }
     }
 
     /// Proofs expire during a long run, so a node survives although its GPUs need a burn-in.
@@ -130,12 +133,13 @@ impl<'a> NodeCheck<'a> {
             return None;
         }
         let ready_at = *self.scan.ready_times(state, at, node, untested).get(&claim.class)?;
+        let stalls = self.stalls.get(&node.id).copied().unwrap_or(0);
         Some(RankCandidate {
             node: &node.id,
             facts: Some(&node.facts),
             delay: ready_at.saturating_sub(at.0),
             lacking_gpus: claim.spec.gpus_per_node.minus(count(node.free().count())).0,
-            is_offender: node.history.is_offender,
+            risk: NodeRisk { stalls, is_offender: node.history.is_offender },
         })
     }
 }

@@ -18,9 +18,12 @@ use specs::unit::{GpuCount, Millis, Timestamp};
 use super::ClaimRound;
 use crate::leader::peers::Peers;
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
-use crate::leader::placement::replacements::{RankCandidate, fill};
+use crate::leader::placement::replacements::{NodeRisk, RankCandidate, fill, repeated_stalls};
 use crate::leader::placement::sites::{GRANT_AWAITED, Sites};
-use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::claims::{Claims, RepairClaim};
+
+/// The time in which a host can grant other nodes to a gang that has stalled again.
+const SPARES_AWAITED: Millis = Millis(5_000);
 
 /// Another job of this site on a granted node.
 #[derive(Clone)]
@@ -57,7 +60,7 @@ pub(crate) fn ending_loans<'a>(
     jobs
 }
 
-pub(super) fn complete(round: &ClaimRound<'_>, claim: &mut RepairClaim, peer: &SiteId) {
+pub(super) fn complete(round: &ClaimRound<'_>, claim: &mut RepairClaim, job: &Job, peer: &SiteId) {
     let state = round.state;
     let granted = GrantedNodes::of(state, peer, claim.job, round.clock.at);
     let is_open = state.peers.get(peer).is_some_and(|peer| peer.suspicion.is_none())
@@ -67,7 +70,20 @@ pub(super) fn complete(round: &ClaimRound<'_>, claim: &mut RepairClaim, peer: &S
     }
     let available = granted.borrowed.node_ids();
     let available = available.filter(|id| claim.held.contains(id) || round.is_unclaimed(claim, id));
-    let ranks = choose(claim, available.filter_map(|id| granted.by_time(claim, id)));
+    let stalls = repeated_stalls(job);
+    let candidates = available.filter_map(|id| {
+        let risk = NodeRisk { stalls: stalls.get(id).copied().unwrap_or(0), is_offender: false };
+        Some(RankCandidate { risk, ..granted.by_time(claim, id)? })
+    });
+    let mut ranks = choose(claim, candidates);
+    // Only the host knows its spares, so the nodes of repeated stalls count as missing for a while.
+    let failed_for = state.repairs.get(&job.id).map(|it| round.clock.at.since(it.failed_at));
+    if failed_for.is_some_and(|span| span < SPARES_AWAITED) {
+        claim.avoided = stalls.into_keys().cloned().collect();
+        for rank in ranks.iter_mut().flatten().filter(|rank| rank.risk.stalls > 0) {
+            rank.delay = rank.delay.max(1);
+        }
+    }
     // The failed nodes stay held: the host also withdraws a GPU while it renews its proof.
     claim.assign(&ranks);
 }
@@ -76,7 +92,7 @@ pub(super) fn complete(round: &ClaimRound<'_>, claim: &mut RepairClaim, peer: &S
 pub(crate) fn preempt_loans(
     state: &State,
     claim: &RepairClaim,
-    claims: &[RepairClaim],
+    claims: &Claims,
     sites: &Sites<'_>,
     at: Timestamp,
 ) -> Option<PreemptJobs> {
@@ -98,7 +114,7 @@ pub(crate) fn preempt_loans(
     let granted = GrantedNodes::of(state, peer, job.id, at);
     let available = granted.borrowed.node_ids().filter(|id| {
         claim.held.contains(id)
-            || !claims.iter().any(|it| it.peer == claim.peer && it.held.contains(id))
+            || !claims.repairs().any(|it| it.peer == claim.peer && it.held.contains(id))
     });
     let mut ranks = choose(claim, available.filter_map(|id| granted.by_cost(claim, id, &case)));
     keep_cheapest(&mut ranks, &claim.spec, nodes);
@@ -178,7 +194,7 @@ impl<'a> GrantedNodes<'a> {
             facts: self.borrowed.facts(node),
             delay,
             lacking_gpus,
-            is_offender: false,
+            risk: NodeRisk::default(),
         })
     }
 
@@ -196,7 +212,7 @@ impl<'a> GrantedNodes<'a> {
             facts: self.borrowed.facts(node),
             delay,
             lacking_gpus: 0,
-            is_offender: false,
+            risk: NodeRisk::default(),
         })
     }
 

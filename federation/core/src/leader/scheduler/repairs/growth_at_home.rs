@@ -28,8 +28,8 @@ use crate::leader::placement::capacity::plan_view::{PlanView, Pool};
 use crate::leader::placement::pending_jobs::ask;
 use crate::leader::placement::replacements::{RankCandidate, fill};
 use crate::leader::queue::backfill::node_scan::UntestedGpus;
+use crate::leader::queue::claims::{Claims, RepairClaim};
 use crate::leader::queue::fair_share::FairShareInputs;
-use crate::leader::queue::held_nodes::RepairClaim;
 use crate::leader::queue::preemption::{CHECKPOINTS_KNOWN_AFTER, PlanResult};
 
 const SEARCH_INTERVAL: Millis = Millis(2_000);
@@ -60,20 +60,19 @@ struct HomeGrowthSearch<'a> {
 }
 
 impl HomeGrowthPlanner {
-    /// After a plan, proposes a growth, and withholds its nodes in `capacity`. `set_aside` are the
-    /// nodes of the jobs that return from peers.
+    /// After a plan, proposes a growth, and withholds its nodes in `capacity`.
     pub(crate) fn propose(
         &mut self,
         state: &State,
         inputs: &FairShareInputs,
         plan: &PlanResult<'_>,
-        set_aside: &[NodeId],
+        claims: &Claims,
         capacity: &mut PlanView<'_>,
     ) -> Option<GrowJob> {
         let FairShareInputs { now, at, .. } = *inputs;
         let is_early = self.searched_at.is_some_and(|last| now.since(last) < SEARCH_INTERVAL)
             || now.since(inputs.reign) < CHECKPOINTS_KNOWN_AFTER;
-        if is_early || inputs.repairs.len() >= CLAIMS_MAX {
+        if is_early || claims.repairs().count() >= CLAIMS_MAX {
             return None;
         }
         self.searched_at = Some(now);
@@ -82,10 +81,13 @@ impl HomeGrowthPlanner {
         if candidates.is_empty() {
             return None;
         }
-        let free = free_nodes(state, inputs, plan, set_aside);
+        let free = free_nodes(state, plan, claims);
         let command = capacity.with_all_pools(|capacity| {
             let search = HomeGrowthSearch { state, at, plan, capacity, free };
-            candidates.into_iter().find_map(|job| search.grow(job))
+            let check = inputs.start_check(state);
+            candidates
+                .into_iter()
+                .find_map(|job| search.grow(job).filter(|_| check.allows_stop(job)))
         })?;
         capacity.move_to(state, Pool::Withheld, &command.nodes);
         self.has_settled(state, &command).then_some(command)
@@ -116,9 +118,7 @@ impl HomeGrowthPlanner {
         let mut jobs = Vec::new();
         for lease in self.reduced.keys().filter_map(|id| state.leases.get(id)) {
             let Some(job) = state.jobs.get(&lease.job) else { continue };
-            // The next attempt needs the job's files.
-            let has_files = lease.spec.files.is_none() || inputs.files.are_at_home(state, job);
-            jobs.extend((has_files && may_grow(state, job, &lease.spec, inputs.at)).then_some(job));
+            jobs.extend(may_grow(state, job, &lease.spec, inputs.at).then_some(job));
         }
         jobs.sort_by_key(|job| (Reverse(job.spec.priority()), job.order));
         let skipped = if self.cursor < jobs.len() { self.cursor } else { 0 };
@@ -127,16 +127,10 @@ impl HomeGrowthPlanner {
     }
 }
 
-fn free_nodes<'a>(
-    state: &'a State,
-    inputs: &FairShareInputs,
-    plan: &PlanResult<'_>,
-    set_aside: &[NodeId],
-) -> Vec<&'a Node> {
-    let mut taken: BTreeSet<&NodeId> = set_aside.iter().collect();
-    taken.extend(inputs.repairs_at_home().flat_map(|claim| &claim.held));
-    taken.extend(inputs.claims.iter().chain(&inputs.cpu_claims).flat_map(|claim| &claim.nodes));
-    taken.extend(inputs.hold.iter().flat_map(|hold| &hold.nodes));
+fn free_nodes<'a>(state: &'a State, plan: &PlanResult<'_>, claims: &Claims) -> Vec<&'a Node> {
+    let at_home = claims.iter().filter(|claim| claim.peer().is_none());
+    let kept = at_home.filter(|claim| !claim.is_cpu_only || claim.is_clearing());
+    let mut taken: BTreeSet<&NodeId> = kept.flat_map(|claim| &claim.nodes).collect();
     for assignment in plan.assignments {
         if let AssignmentPlace::Here(lease) = &assignment.place {
             taken.extend(lease.parts.iter().map(|part| &part.node));

@@ -13,7 +13,7 @@ use specs::job::JobSpec;
 
 use super::{JoinedNetworks, PlanView, Pool};
 use crate::leader::placement::capacity_index::{CapacityIndex, NodeIndex, Placement, TakenPart};
-use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::claims::RepairClaim;
 
 /// A node's entry in the index of its pool.
 #[derive(Debug, Clone)]

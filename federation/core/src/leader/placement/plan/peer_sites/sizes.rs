@@ -12,7 +12,7 @@ use super::{PeerDecision, PeerPlanner, STARTS_SOON, SpillTimer};
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::pending_jobs::{AvailableSize, Request};
 use crate::leader::placement::sites::{GRANT_AWAITED, SiteCandidate, SiteScores};
-use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::claims::RepairClaim;
 
 /// How long a job that could start waits for the larger size that a peer's report promises.
 const OFFER_AWAITED: Millis = Millis(10_000);
@@ -109,7 +109,7 @@ impl PeerPlanner<'_> {
     fn settle_at_home(&self, request: Request<'_>, home_nodes: u32) -> PeerDecision {
         let Request { job, pending } = request;
         if !pending.available.is_rising(home_nodes, self.inputs.now)
-            || self.inputs.claims.iter().any(|claim| claim.job == job.id)
+            || self.inputs.claims.cleared_for(job.id).is_some()
         {
             return PeerDecision::StayHome;
         }
@@ -178,7 +178,7 @@ impl PeerPlanner<'_> {
     /// The size at which the job restarts on its claim at a peer, once its files are there. Zero
     /// without one.
     fn claimed_size(&self, request: Request<'_>, quota: &PlannedUse, scores: &SiteScores) -> u32 {
-        let Some(claim) = self.inputs.repair_of(request.job.id) else { return 0 };
+        let Some(claim) = self.inputs.claims.repair_of(request.job.id) else { return 0 };
         let mut at_host = scores.candidates.iter().filter(|it| {
             claim.peer.as_ref() == Some(&it.site)
                 && it.class == claim.class
@@ -209,8 +209,8 @@ impl PeerPlanner<'_> {
         job.is_homebound()
             || job.spec.reservation().is_some()
             || job.last_yield() == Some(YieldReason::Returning)
-            || self.inputs.claims.iter().any(|claim| claim.job == job.id)
-            || self.inputs.repairs_at_home().any(|claim| claim.job == job.id)
+            || self.inputs.claims.cleared_for(job.id).is_some()
+            || self.inputs.claims.repairs_at_home().any(|claim| claim.job == job.id)
     }
 
     /// The wait ends before idle grants are returned.
