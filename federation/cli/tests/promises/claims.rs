@@ -31,7 +31,8 @@ fn a_raised_priority_takes_the_claim_on_the_node_that_is_not_excluded() {
     assert_eq!(site.run(&["job", "set", "second"]).code, 2);
     site.run(&["job", "set", "second", "--priority", "80"]).success();
     await_claim(&site, "b2", &second);
-    assert!(site.run(&["job", "why", "second"]).out.contains("kept for it until it is free (b2)"));
+    let why = site.run(&["job", "why", "second"]);
+    assert!([&why.out, &why.err].iter().any(|it| it.contains("until it is free (b2)")), "{why:?}");
     assert!(site.run(&["job", "show", "second"]).out.contains("not on b1"));
 
     site.run(&["job", "cancel", "running"]).success();

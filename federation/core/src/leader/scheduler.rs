@@ -18,7 +18,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use federation_state::command::{Assignment, Command, CommitPlan};
-use federation_state::rules::{engines, fits};
+use federation_state::rules::{engines, fits, reservation};
 use federation_state::state::{Job, State};
 use specs::id::{GpuClass, JobId, SiteId};
 use specs::job::JobSpec;
@@ -544,7 +544,11 @@ fn is_useful(check: StartCheck<'_>, claim: &Claim) -> bool {
                 && matches!(check.of_next_attempt(job), None | Some(StartObstacle::NoStore))
         }
         ClaimKind::Preemption | ClaimKind::Recall | ClaimKind::Backfill => {
+            // The rules of reservations decide about nodes that an operator has reserved meanwhile.
+            let is_reserved = claim.kind() != ClaimKind::Recall
+                && claim.nodes.iter().any(|id| reservation::is_reserved(state, id));
             is_due(state, job, at)
+                && !is_reserved
                 && job.spec.priority() == claim.priority
                 && check.of_next_attempt(job).is_none()
                 && preemption::will_have_room(state, claim, job)

@@ -32,7 +32,7 @@ use specs::id::{Epoch, GpuClass, JobId, NodeId, Revision};
 use specs::job::script_resources::{NodeSize, ScriptShape};
 use specs::unit::{GpuCount, Millis, Timestamp};
 
-use super::capacity::plan_view::{AskKey, NodeFilter, PlanView, Pool};
+use super::capacity::plan_view::{AskKey, NodeFilter, PlanView};
 use super::pending_jobs::{PendingJobs, Request};
 use super::shapes::Reshapes;
 use super::sites::Sites;
@@ -422,10 +422,7 @@ impl<'a, 'view> Planner<'a, 'view> {
                 self.start(request, class, AssignmentPlace::There(loan))
             }
             Some(PeerDecision::Wait(timer)) => {
-                // A pool for short jobs would not have the job's own allocation.
-                if let Some(claim) = self.inputs.claims.get(request.job.id, ClaimKind::Backfill) {
-                    self.capacity.move_to(self.state, Pool::Withheld, &claim.nodes);
-                }
+                self.keep_claims(request.job.id);
                 Decision::Wait(WaitReason::NoCapacity {
                     closed: key.closed,
                     excluded: Vec::new(),

@@ -19,9 +19,9 @@ use federation_state::apply::preemption::{
 };
 use federation_state::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};
 use federation_state::rules::elastic::gpus_kept;
+use federation_state::rules::fits;
 use federation_state::rules::quota::PlannedUse;
 use federation_state::rules::repair::{PreemptionBalance, preempts_equal_priority};
-use federation_state::rules::{fits, reservation};
 use federation_state::state::table::Table;
 use federation_state::state::{Job, Lease, State, StopReason};
 use specs::id::{GpuClass, JobId, LeaseId, NodeId};
@@ -216,9 +216,7 @@ pub(crate) fn will_have_room(state: &State, claim: &Claim, job: &Job) -> bool {
                 None => gpu.is_free(),
             }
         });
-        node.is_usable()
-            && !reservation::is_reserved(state, id)
-            && gpus.count() >= job.spec.gpus_per_node() as usize
+        node.is_usable() && gpus.count() >= job.spec.gpus_per_node() as usize
     })
 }
 

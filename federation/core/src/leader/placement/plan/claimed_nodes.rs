@@ -10,10 +10,10 @@ use federation_state::state::charge::Charge;
 use specs::id::{GpuClass, JobId};
 
 use super::Planner;
-use crate::leader::placement::capacity::plan_view::AskKey;
+use crate::leader::placement::capacity::plan_view::{AskKey, Pool};
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::replacements::keep_ranks;
-use crate::leader::queue::claims::RepairClaim;
+use crate::leader::queue::claims::{ClaimKind, RepairClaim};
 
 impl Planner<'_, '_> {
     /// Allocates GPUs at the home site, without a quota check. A job can use its own claim, and the
@@ -42,6 +42,18 @@ impl Planner<'_, '_> {
         }
         self.hold_claims_except(&[]);
         place
+    }
+
+    /// Keeps the claimed nodes of a job that has a place in the plan, but does not start yet.
+    pub(super) fn keep_claims(&mut self, job: JobId) {
+        // A pool for short jobs would not have the job's own allocation.
+        if let Some(claim) = self.inputs.claims.get(job, ClaimKind::Backfill) {
+            self.capacity.move_to(self.state, Pool::Withheld, &claim.nodes);
+        }
+        if let Some(repair) = self.inputs.claims.repairs_at_home().find(|it| it.job == job) {
+            self.repairs.push(repair);
+            self.hold_claims_except(&[]);
+        }
     }
 
     /// Keeps later jobs of its account from using the quota of a job that waits with a claim.
