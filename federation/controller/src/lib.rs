@@ -58,7 +58,7 @@ pub use data_dir::startup_check::check_startup;
 pub use data_dir::store_config::{BuiltInStoreConfig, STORE_DIR, StoreListen};
 pub use error::ControllerError;
 pub use federation_core::KNOWN;
-pub use federation_raft::{CutLog, ElectionTimeout};
+pub use federation_raft::{CutLog, ElectionTimeout, REACHABLE_SPAN};
 pub use serve::{METRICS_FILE, Ready, Reload, ServeOptions, serve};
 
 /// Builds the runtime for a controller or for a client of controllers.

@@ -48,7 +48,11 @@ fn agrees(state: &State, job: &Job, verdict: Verdict) -> bool {
         return verdict == Verdict::Holds || job.attempts.is_empty();
     }
     match verdict {
-        Verdict::Holds => !state.is_blocked(job) || state.file_waits.contains(&job.id),
+        Verdict::Holds => {
+            !state.is_blocked(job)
+                || state.file_waits.contains(&job.id)
+                || state.secret_waits.contains(&job.id)
+        }
         Verdict::Undecided => state.is_blocked(job),
         Verdict::Fails => false,
     }

@@ -18,7 +18,7 @@ use clap::Subcommand;
 use fabric_daemon::systemd;
 use fabric_quic::pki::KeyRequest;
 use federation_client::Client;
-use federation_controller::{Joining, MemberOptions};
+use federation_controller::{Joining, MemberOptions, REACHABLE_SPAN};
 use federation_terminal::app::App;
 use federation_terminal::config::Config;
 use federation_terminal::error::{Failure, Outcome};
@@ -291,16 +291,28 @@ fn forget_controller(app: &App, views: &ControllerViews, id: ControllerId) -> Ou
 
 async fn transfer(app: &App, to: Option<ControllerId>, output: Output) -> Outcome<()> {
     let mut client = app.client()?;
-    let request = ControllerTransfer { to };
-    let done = client.call(rpc::ControllerTransfer, &request).await?;
+    // The answer is often lost with the leadership. A repeated request must name the same target,
+    // or the new leader would hand over again.
+    let target = match to {
+        Some(to) => Some(to),
+        None => most_current_follower(&client.call(rpc::ControllerList, &Empty {}).await?),
+    };
+    let done = client.call(rpc::ControllerTransfer, &ControllerTransfer { to: target }).await?;
     client.close().await;
     let ControllerTransferred { leader, repeated } = done;
+    let repeated = repeated && to.is_some();
     if output.format() == Format::Json {
         let body = json!({ "leader": leader.to_string(), "repeated": repeated });
         return output.document("ControllerTransferred", body);
     }
     note(&format!("{leader} leads{}", if repeated { ", as before" } else { "" }));
     output::line(&leader.to_string(), "\n")
+}
+
+fn most_current_follower(views: &ControllerViews) -> Option<ControllerId> {
+    let followers = views.controllers.iter().filter(|view| view.voter && !view.leader);
+    let reachable = followers.filter(|view| view.heard.is_some_and(|span| span <= REACHABLE_SPAN));
+    reachable.max_by_key(|view| view.matched).map(|view| view.id)
 }
 
 pub(crate) fn absolute(dir: &Path) -> Outcome<PathBuf> {

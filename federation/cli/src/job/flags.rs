@@ -323,7 +323,9 @@ impl JobFlags {
         if !self.site.is_empty() {
             spec.placement.sites = Some(self.site.clone());
         }
-        spec.placement.exclude.extend(self.exclude.iter().cloned());
+        if !self.exclude.is_empty() {
+            spec.placement.exclude.clone_from(&self.exclude);
+        }
         set(&mut spec.slurm.partition, self.partition.clone());
         if let Some(text) = &self.array {
             let array = parse_array(text)

@@ -122,7 +122,7 @@ pub(crate) enum JobCommand {
     Cancel(JobCancelArgs),
     /// Stop a job's attempt with notice, and start the next from its checkpoint
     Restart(restart::RestartArgs),
-    /// Change the time limit of a queued or running job
+    /// Change a job's time limit, or a queued job's priority
     Set(SetArgs),
     /// Wait until a job ends, and exit with the job's exit code
     Wait {

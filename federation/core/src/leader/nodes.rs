@@ -20,7 +20,7 @@ mod stalls;
 mod takeover;
 pub(crate) mod tracked_node;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -412,10 +412,13 @@ impl Nodes {
         if reclaims.is_empty() {
             return;
         }
+        // A new leader has yet to measure the silence of the nodes that others have suspected.
+        let suspected = suspicions.nodes().map(|(node, _)| node);
+        let silent: BTreeSet<&NodeId> = silent.iter().chain(suspected).collect();
         // The silence of a retired node is no evidence of a network fault.
         let retired = silent.iter().filter(|id| remove_node::is_retired(state, id)).count();
-        let nodes = self.liveness.nodes() - retired;
-        let heard = self.liveness.nodes() - silent.len();
+        let nodes = self.liveness.nodes().saturating_sub(retired);
+        let heard = self.liveness.nodes().saturating_sub(silent.len());
         let too_few = heard * 100 < nodes * usize::try_from(terms.heard_percent_min).unwrap_or(100);
         if nodes >= HEARD_SHARE_FROM_NODES && too_few {
             alarms.push(Alarm::ReclaimsHeld { heard, nodes });

@@ -72,12 +72,12 @@ impl SuspicionTimes {
 }
 
 impl Suspicion {
-    /// The time before this leader's election counts only once living agents have had time to reach
-    /// it. Their reports show a rollback, and whether too many nodes are silent for a reclaim.
+    /// A new leader first gives living agents the time to reach it, because their reports show a
+    /// rollback. That time is deducted once, so that a series of short terms adds no more.
     pub(crate) fn age(&self, clock: LeaderClock, state: &State) -> Millis {
         let age = clock.now.since(self.since);
-        let has_listened = clock.reign_age() >= state.longest_terms().suspect_node_after;
-        if has_listened { age } else { age.min(clock.reign_age()) }
+        let report_time = state.longest_terms().suspect_node_after;
+        if clock.reign_age() < report_time { age.minus(report_time) } else { age }
     }
 }
 

@@ -32,14 +32,14 @@ pub(super) fn of_node(leader: &Leader, node: &NodeId) -> Vec<ClaimView> {
     views.collect()
 }
 
-/// The claims of a queued job. The answer for the home site names the jobs on the nodes.
+/// The claims of a job. The answer for the home site names the jobs on the nodes.
 pub(super) fn why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Vec<QueueWhy> {
     let claims = leader.claim_list().of_job(job.id).filter(|claim| !claim.nodes.is_empty());
     let claims = claims.filter(|it| !it.is_backfill() || !leader.waits_for_inputs(job.id));
-    claims.map(|claim| describe(state, claim, at)).collect()
+    claims.map(|claim| describe(state, leader, claim, at)).collect()
 }
 
-fn describe(state: &State, claim: &Claim, at: Timestamp) -> QueueWhy {
+fn describe(state: &State, leader: &Leader, claim: &Claim, at: Timestamp) -> QueueWhy {
     if let Some(repair) = claim.repair() {
         return describe_repair(claim, repair, at);
     }
@@ -58,12 +58,22 @@ fn describe(state: &State, claim: &Claim, at: Timestamp) -> QueueWhy {
     if !claim.is_backfill() {
         return QueueWhy { constraint, change: String::new() };
     }
+    let mut earlier = leader.all_claims().take_while(|other| other.job != claim.job);
+    if let Some(other) = earlier.find(|other| overlaps(other, claim)) {
+        return QueueWhy { constraint, change: format!("{TIME}: {} has them first", other.job) };
+    }
     // The planner's estimate from earlier jobs can be wrong by any amount, so it is not shown.
     let change = match latest_start(state, claim, at).map(|start| span(start.since(at))) {
         Some(left) => format!("{TIME}: at most {left}, by the time limits of the jobs there"),
         None => format!("{TIME}: unknown, because jobs there have no time limit"),
     };
     QueueWhy { constraint, change }
+}
+
+fn overlaps(one: &Claim, other: &Claim) -> bool {
+    one.peer() == other.peer()
+        && one.is_cpu_only == other.is_cpu_only
+        && one.nodes.iter().any(|node| other.nodes.binary_search(node).is_ok())
 }
 
 fn describe_repair(claim: &Claim, repair: &RepairClaim, at: Timestamp) -> QueueWhy {

@@ -102,6 +102,21 @@ fn within_a_priority_only_one_job_claims_nodes_of_a_class() {
 }
 
 #[test]
+fn a_job_without_a_time_limit_prevents_no_claim_of_a_job_that_could_preempt_it() {
+    let mut site = site_with(&["b200"], limited(1, 2, &[]));
+    site.add_node("n2", "b200", 2);
+    site.submit(2, JobSpec { priority: 60, ..job("acme", 1, 1) });
+    site.finish(1);
+    settle(&mut site);
+    site.submit(NEW, JobSpec { priority: 90, nodes: 2, ..limited(1, 2, &[]) });
+    settle(&mut site);
+    site.submit(9, limited(8, 1, &[]));
+    settle(&mut site);
+    assert_eq!(site.holding([OLD, 2, 9]), [OLD, 2]);
+    assert_eq!(claims(&site), [(NEW, "n1")]);
+}
+
+#[test]
 fn a_claim_is_shown_for_its_node_and_for_its_job() {
     let site = site_with(&["b200"], limited(1, 2, &[]));
     let node = site.state.nodes.values().next().unwrap();

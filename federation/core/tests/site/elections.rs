@@ -10,14 +10,14 @@ use crate::queue::loan_requirements::{exchange, sites};
 
 const STEP: Millis = Millis(1_000);
 
-/// Three controllers lead in turn, each for ten seconds. Returns the time until the job's first
+/// Three controllers lead in turn, each for two seconds. Returns the time until the job's first
 /// attempt has ended.
 fn wait_with_elections(site: &mut Site, id: u128, are_followers_cut_off: bool) -> Option<Millis> {
     let mut controllers = [Standby::default(), Standby::default(), Standby::default()];
     controllers.iter_mut().for_each(|it| it.note_suspicions(site.instant(), &site.state));
     for second in 0..2_000 {
-        if second % 10 == 0 {
-            let standby = controllers[second / 10 % 3].clone();
+        if second % 2 == 0 {
+            let standby = controllers[second / 2 % 3].clone();
             site.leader = Leader::new(site.instant(), 2 + second as u64).prepared(standby);
         }
         site.poll();
@@ -37,9 +37,13 @@ fn with_dead_node() -> Site {
     site.add_node("n1", "b200", 8);
     site.submit(1, gang(1, 8));
     site.poll();
-    let node = "n1".parse().unwrap();
-    site.apply(Command::SuspectNode(SuspectNode { node, incarnation: Incarnation(1), at: None }));
+    suspect(&mut site, "n1");
     site
+}
+
+fn suspect(site: &mut Site, name: &str) {
+    let node = name.parse().unwrap();
+    site.apply(Command::SuspectNode(SuspectNode { node, incarnation: Incarnation(1), at: None }));
 }
 
 #[test]
@@ -60,6 +64,16 @@ fn the_loans_of_a_dead_peer_are_reclaimed_after_their_term_despite_elections() {
     let term = berlin.state.terms().release_peer_after();
     let waited = wait_with_elections(&mut berlin, 2, false).unwrap();
     assert!(waited >= term && waited < term.plus(Millis(10_000)), "{waited:?}");
+}
+
+#[test]
+fn a_new_leader_reclaims_nothing_while_most_nodes_are_suspected() {
+    let mut site = with_dead_node();
+    for name in (2..40).map(|number| format!("n{number}")) {
+        site.add_node(&name, "b200", 8);
+        suspect(&mut site, &name);
+    }
+    assert_eq!(wait_with_elections(&mut site, 1, false), None);
 }
 
 #[test]

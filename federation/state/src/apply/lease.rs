@@ -347,7 +347,9 @@ fn overall_outcome(lease: &Lease) -> (Outcome, Option<NodeId>) {
     if limited.is_none()
         && let Some(verdict) = &lease.verdict
     {
-        return (verdict.clone(), None);
+        let failed_setup = all.clone().find(|(it, _)| it.cause() == Some(Cause::Setup));
+        let place = failed_setup.filter(|_| verdict.cause() == Some(Cause::Setup));
+        return (verdict.clone(), place.map(|(_, node)| node.clone()));
     }
     let lacks_output = all.clone().any(|(it, _)| it.lacks_output);
     if gang_driver::has_succeeded(lease) || all.clone().all(|(it, _)| it.is_success()) {

@@ -316,6 +316,15 @@ fn victim<'a>(
     }
 }
 
+/// True if a job of this site with that priority could preempt the lease.
+pub fn yields_to_priority(state: &State, lease: &Lease, priority: u32, at: Timestamp) -> bool {
+    lease.spec.priority < priority
+        && state
+            .jobs
+            .get(&lease.job)
+            .is_some_and(|job| victim(state, lease, placed_class(job), at).is_some())
+}
+
 /// True if the job was preempted so often that it is currently protected.
 fn is_spared(state: &State, job: &Job, at: Timestamp) -> bool {
     let started = job.attempt(job.epoch).map(|it| it.started_at).filter(|it| *it != Timestamp(0));

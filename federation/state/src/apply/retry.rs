@@ -303,7 +303,8 @@ pub(crate) fn record_attempt(
     if is_unsuitable {
         tries.missing_workdir = tries.missing_workdir.saturating_add(1);
     }
-    if (is_unsuitable || job.is_pull_failure(cause))
+    let has_failed_setup = cause == Some(Cause::Setup) && version >= ClusterVersion::V35;
+    if (is_unsuitable || has_failed_setup || job.is_pull_failure(cause))
         && let Some(node) = &end.place
     {
         tries.avoid_node(node);

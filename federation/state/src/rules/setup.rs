@@ -27,7 +27,12 @@ pub(crate) fn is_retried(version: ClusterVersion, job: &Job, spec: &JobSpec, cau
 fn has_worked(job: &Job) -> bool {
     let mut ended = job.attempts.iter().filter(|it| it.outcome.is_some());
     // A job keeps only its latest attempts. By default, no other failure of its own is retried.
-    job.own_failures > 0 || ended.any(|it| it.started_at != Timestamp::ZERO && !has_failed(it))
+    job.own_failures > 0 || ended.any(has_run_tasks)
+}
+
+/// False if the attempt has not started, or has ended in its setup step.
+pub(crate) fn has_run_tasks(attempt: &Attempt) -> bool {
+    attempt.started_at != Timestamp::ZERO && !has_failed(attempt)
 }
 
 /// The sites that the job avoids while another one could run it. A site may be listed twice.
@@ -54,6 +59,7 @@ pub fn avoids_home(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> b
         })
 }
 
-fn has_failed(attempt: &Attempt) -> bool {
+/// True if the attempt has ended in its setup step.
+pub fn has_failed(attempt: &Attempt) -> bool {
     attempt.outcome.as_ref().and_then(Outcome::cause) == Some(Cause::Setup)
 }

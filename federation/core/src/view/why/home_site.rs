@@ -199,6 +199,8 @@ fn why_avoided(job: &Job) -> &'static str {
         "could not pull its image"
     } else if cause == Some(Cause::Container) {
         "could not create its container"
+    } else if cause != Some(Cause::Directory) && job.attempts.iter().any(setup::has_failed) {
+        "have failed its setup step"
     } else if job.lacked_user() {
         "lack its Unix user"
     } else {

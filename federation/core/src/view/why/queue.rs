@@ -25,7 +25,10 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
         if !is_stopping {
             return Vec::from_iter(view::elastic::why(job, &spec, at));
         }
-        return [stopping(state, job, &spec)].into_iter().chain(last_yield(job)).collect();
+        let mut found = alloc::vec![stopping(state, job, &spec)];
+        found.extend(last_yield(job));
+        found.extend(view::claims::why(state, leader, at, job));
+        return found;
     };
     if state.is_blocked(job) {
         let mut found = view::dependency::why(state, job, at);

@@ -134,6 +134,24 @@ fn a_first_failure_of_a_setup_step_and_an_explicit_rule_end_the_job() {
 }
 
 #[test]
+fn after_a_failed_setup_step_the_job_waits_a_while_for_another_node() {
+    for is_freed in [true, false] {
+        let mut lab = restarted(Lab::at_home(2), with_setup(0));
+        lab.start(2, long_job(8));
+        let bad = lab.nodes(GANG);
+        let other = lab.nodes(2);
+        lab.end(GANG, &failed_setup());
+        lab.run(Millis(300_000));
+        assert!(lab.why(GANG).contains("have failed its setup step"), "{}", lab.why(GANG));
+        if is_freed {
+            lab.home().finish(2);
+        }
+        lab.run(Millis(320_000));
+        assert_eq!(lab.nodes(GANG), if is_freed { other } else { bad });
+    }
+}
+
+#[test]
 fn after_a_failed_setup_step_at_a_peer_the_job_waits_for_its_busy_home() {
     let mut lab = restarted(Lab::at_peer(1), with_setup(0));
     lab.add_home_node("b1");

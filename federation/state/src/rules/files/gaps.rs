@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 
 use specs::id::{Epoch, JobId};
 use specs::job::files::{FileSpec, shown};
-use specs::unit::Timestamp;
 use specs::wire::agent::{Cause, Ending};
 use specs::wire::client::{BucketTaskState, Gap, GapKind, ResultState};
 
@@ -15,6 +14,7 @@ use super::carried_outputs::{lack_folders, loss_of, node_list};
 use super::earlier_outputs::was_interrupted;
 use super::incomplete::lacks_earlier_outputs;
 use super::parts::{former_host, result_state};
+use crate::rules::setup;
 use crate::state::{Attempt, Job, JobFiles, State};
 
 /// More incomplete checkpoints than a node can hold back mean that some node sends other labels.
@@ -120,7 +120,7 @@ fn unrestored_attempts(job: &Job, record: &JobFiles) -> Vec<String> {
     if rules.restores_outputs || !(has_outputs || rules.has_default_results) {
         return Vec::new();
     }
-    let started = job.attempts.iter().filter(|it| it.started_at != Timestamp::ZERO);
+    let started = job.attempts.iter().filter(|it| setup::has_run_tasks(it));
     let mut earlier = started.filter(|it| it.epoch <= saved.epoch.min(Epoch(job.epoch.0 - 1)));
     let lost =
         earlier.clone().filter(|it| record.is_earlier(it.epoch) && has_lost_outputs(record, it));

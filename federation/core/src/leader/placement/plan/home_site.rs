@@ -11,6 +11,7 @@ use federation_state::state::{Job, State};
 use specs::id::{GpuClass, JobId, NodeId, ReservationName};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
+use specs::wire::agent::Cause;
 
 use super::Planner;
 use crate::leader::placement::capacity::Capacity;
@@ -21,6 +22,8 @@ use crate::leader::queue::claims::Claims;
 /// How long a job whose pull has failed waits for another node or for a grant, beyond the time
 /// after which it may spill.
 const PULL_FAILURE_AVOIDED: Millis = Millis(10_000);
+/// How long a job waits for another node after its setup step has failed.
+const SETUP_FAILURE_AVOIDED: Millis = Millis(600_000);
 
 /// Selects reserved pools. In all cases, every reservation of a pool must admit the job.
 #[derive(Debug, Clone, Copy)]
@@ -226,7 +229,7 @@ pub(super) fn excluded_nodes(
 }
 
 /// The nodes that have refused the job, provided that other nodes could ever hold it. After a failed
-/// pull, other nodes and peers are preferred only for a while.
+/// pull or setup step, other nodes are preferred only for a while.
 fn avoided_nodes<'a>(
     state: &State,
     capacity: &mut PlanView<'_>,
@@ -240,7 +243,11 @@ fn avoided_nodes<'a>(
     }
     let spec = &*request.pending.spec;
     let job = request.job;
-    if job.is_pull_failure(job.last_cause_at_home()) {
+    let cause = job.last_cause_at_home();
+    if cause == Some(Cause::Setup) && job.since_backoff(at) > SETUP_FAILURE_AVOIDED {
+        return &[];
+    }
+    if job.is_pull_failure(cause) {
         if job.since_backoff(at) > state.terms().spill_after.plus(PULL_FAILURE_AVOIDED) {
             return &[];
         }
@@ -251,7 +258,8 @@ fn avoided_nodes<'a>(
     let never =
         if closed.is_empty() { Vec::new() } else { rules::quota::never(state, request.job, spec) };
     let excluded = [spec.excluded_nodes.as_slice(), avoided].concat();
-    if capacity.could_hold_elsewhere(&excluded, spec, &never) { avoided } else { &[] }
+    let smallest = spec.with_nodes(spec.min_nodes());
+    if capacity.could_hold_elsewhere(&excluded, &smallest, &never) { avoided } else { &[] }
 }
 
 /// True if the home site could ever run the job. `closed` are the classes that quota excludes now.

@@ -6,6 +6,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
+use federation_state::apply::preemption::yields_to_priority;
 use federation_state::rules::cpu_jobs::{self, CpuJobCapacity};
 use federation_state::rules::quota::PlannedUse;
 use federation_state::rules::{self, fits, host_network};
@@ -17,6 +18,7 @@ use specs::unit::Timestamp;
 
 use crate::leader::queue::claims::{Claim, ClaimReason, RepairClaim};
 use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
+use crate::leader::queue::preemption::supports_preemption;
 
 /// The node's hall, and its hall, rack or domain; none if the job does not require colocation.
 type NodePlace = Option<(String, String)>;
@@ -216,7 +218,7 @@ impl NodeScan {
 
     fn end(&mut self, state: &State, at: Timestamp, id: LeaseId) -> u64 {
         *self.ends.entry(id).or_insert_with(|| match state.leases.get(&id) {
-            Some(lease) if self.uses_estimates => end_of(state, lease, at),
+            Some(lease) if self.uses_estimates => forecast_end(state, at, lease, &self.spec),
             Some(lease) => latest_end_of(lease, at).unwrap_or(UNKNOWN),
             None => NEVER,
         })
@@ -341,6 +343,18 @@ impl NodeScan {
         });
         found.min_by_key(|it| it.ready_at)
     }
+}
+
+/// A lease without a forecast of its own ends when the waiting job preempts it, if that job can.
+fn forecast_end(state: &State, at: Timestamp, lease: &Lease, waiting: &JobSpec) -> u64 {
+    let end = end_of(state, lease, at);
+    let can_preempt = end >= UNKNOWN
+        && !waiting.is_cpu_only()
+        && supports_preemption(&waiting.needs, false)
+        && (!lease.spec.is_cpu_only() || lease.spec.uses_host_network())
+        && lease.spec.needs.gpu_milli == 0
+        && yields_to_priority(state, lease, waiting.priority, at);
+    if can_preempt { at.0.saturating_add(lease.spec.grace.0) } else { end }
 }
 
 /// Picks `nodes` nodes in groups of `group`, each group from one of the sorted lists. Also returns
