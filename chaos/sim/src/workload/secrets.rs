@@ -33,12 +33,14 @@ impl World {
         }
     }
 
-    /// Repeats itself until all accounts have the secret.
+    /// Repeats itself until all accounts have the secret, and share it with the peers.
     pub(super) fn set_secrets(&mut self, site: usize) {
         let state = self.sites[site].log.latest();
-        let missing = keys().filter(|key| !state.secrets.contains(key));
+        let missing = keys().filter(|key| {
+            state.secrets.get(key).is_none_or(|it| it.shared_with.len() < state.peers.len())
+        });
         let commands: Vec<Command> = missing.map(|key| shared_secret(state, key)).collect();
-        if !commands.is_empty() {
+        if !commands.is_empty() || state.peers.len() + 1 < self.sites.len() {
             self.schedule_in(1_000, Event::Operate { site, operation: Operation::SetSecrets });
         }
         commands.into_iter().for_each(|command| self.propose_at_leader(site, command));
