@@ -491,13 +491,11 @@ impl World {
                 None
             }
             Operation::Reserve => {
-                let ctl = self.sites[site].log.leader?;
-                let at = CtlRef { site, ctl };
+                let at = CtlRef { site, ctl: self.sites[site].log.leader? };
                 let state = self.state_at(at);
                 let wall = self.wall(self.machine_of(at));
-                if let Some(it) = reservations::change(&mut self.rng_reservations, &state, wall) {
-                    self.propose(at, it);
-                }
+                let command = reservations::change(&mut self.rng_reservations, &state, wall)?;
+                self.propose(at, command);
                 None
             }
             Operation::Isolation

@@ -78,11 +78,8 @@ impl World {
         let known = &mut leadership.useless_claims;
         let useless = l6_no_vain_stop::check_claims(&leadership.leader, &state, now, known);
         self.check_suspicions(at, now, &state, &commands);
-        self.violate_all(useless);
-        self.violate_all(l6_no_vain_stop::check_stops(&state, &commands));
-        self.violate_all(found);
-        self.violate_all(delays);
-        self.violate_all(stolen);
+        let vain = l6_no_vain_stop::check_stops(&state, &commands);
+        self.violate_all([useless, vain, found, delays, stolen].concat());
         let unrepaired = l5_repair::on_poll(self, &state, &commands, wall);
         self.violate_all(unrepaired);
         self.violate_all(checkpoints::on_poll(&state, &commands));

@@ -77,7 +77,10 @@ impl Suspicion {
     pub(crate) fn age(&self, clock: LeaderClock, state: &State) -> Millis {
         let age = clock.now.since(self.since);
         let report_time = state.longest_terms().suspect_node_after;
-        if clock.reign_age() < report_time { age.minus(report_time) } else { age }
+        if clock.reign_age() >= report_time {
+            return age;
+        }
+        age.minus(report_time).max(age.min(clock.reign_age()))
     }
 }
 
