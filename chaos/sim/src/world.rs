@@ -484,6 +484,13 @@ impl World {
         }
     }
 
+    /// For a request that its sender never repeats. QUIC delivers it at most once.
+    pub(crate) fn send_once(&mut self, packet: Packet) {
+        if let Some(delay) = self.network.delays(packet.from, packet.to).first() {
+            self.schedule_in(delay.0, Event::Arrive(packet));
+        }
+    }
+
     pub(crate) fn node(&self, at: NodeRef) -> &Node {
         &self.sites[at.site].nodes[at.node]
     }

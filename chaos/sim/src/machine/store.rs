@@ -331,11 +331,12 @@ impl World {
         self.end_session(&session, Ok(()));
     }
 
-    /// Once the outcome is known, the leader's orders decide whether the folder stays.
+    /// Once the outcomes of all writes are known, the leader's orders decide whether the folder stays.
     pub(crate) fn finish_record(&mut self, session: &Session, answer: Result<&[u8], Fault>) {
         if answer.is_ok()
             && let FolderAccess::Write(write) = &session.access
             && let Some(folder) = &write.folder
+            && !self.files.is_recording(session.store, &folder.id)
         {
             self.files.stores[session.store].folders.insert(folder.id.clone(), self.now);
         }

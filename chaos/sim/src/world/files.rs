@@ -216,6 +216,15 @@ impl Files {
         self.calls.retain(|_, call| call.from != from);
     }
 
+    /// True while the store waits for the leader to record a write of the folder.
+    pub(crate) fn is_recording(&self, store: usize, id: &FolderId) -> bool {
+        self.calls.values().any(|call| {
+            let Purpose::Record(session) = &call.purpose else { return false };
+            let FolderAccess::Write(write) = &session.access else { return false };
+            session.store == store && write.folder.as_ref().is_some_and(|it| it.id == *id)
+        })
+    }
+
     /// A random one of the listed stores of the site.
     pub(crate) fn pick_store(&mut self, site: usize, listed: &[StoreAddress]) -> Option<MachineId> {
         let name = &listed.get(self.rng.index(listed.len()))?.name;
@@ -315,7 +324,12 @@ impl World {
         }
         let id = CallId(self.files.rng.wide());
         let bytes = network::request(method, id, body);
-        self.send(&Packet { from: call.from, to: call.to, call: id, bytes });
+        let packet = Packet { from: call.from, to: call.to, call: id, bytes };
+        if method == Method::StoreRecord {
+            self.send_once(packet);
+        } else {
+            self.send(&packet);
+        }
         let is_to_store = self.files.stores.iter().any(|store| store.machine == call.to);
         let timeout = if is_to_store { 3 * TIMEOUT.0 } else { TIMEOUT.0 };
         self.schedule_in(timeout, Event::Files(FileEvent::Timeout(id)));
