@@ -3,6 +3,7 @@
 mod burn_in_requests;
 mod call_backs;
 mod home_shares;
+mod host_choice;
 mod idle_grants;
 mod last_plan;
 mod loan_growth;
@@ -145,7 +146,7 @@ impl Scheduler {
         let mut capacity = for_plan.into_capacity();
         self.last_plan = Some(LastPlan::new(now, state, &plan));
         self.pending_jobs.sweep(state);
-        self.unplaced.record(now, state, &plan, &self.pending_jobs);
+        self.unplaced.record(clock, state, &plan, &self.pending_jobs, &self.files);
         self.record_prefetches(state, &inputs, &plan);
         self.record_set_aside(&mut plan);
 
@@ -472,8 +473,8 @@ impl Scheduler {
     }
 
     /// The peers that are to have the files of the unplaced jobs.
-    pub(crate) fn staging<'a>(&self, state: &'a State, sites: &Sites<'_>) -> Vec<Staging<'a>> {
-        self.unplaced.staging(state, &self.pending_jobs, sites, &self.files, &self.claims)
+    pub(crate) fn staging<'a>(&self, state: &'a State) -> Vec<Staging<'a>> {
+        self.unplaced.staging(state, &self.files, &self.claims)
     }
 
     /// The specs of the waiting jobs that plans have reached, the oldest first.

@@ -59,6 +59,7 @@ fn two_sites() -> (Site, Site) {
     giga.start_agent("g22", 8);
     berlin.join("giga");
     giga.join("berlin");
+    giga.report_to(&mut berlin);
     (berlin, giga)
 }
 

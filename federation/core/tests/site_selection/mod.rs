@@ -3,6 +3,7 @@
 
 mod data;
 mod deadline;
+mod offers;
 mod price;
 
 use federation_core::{

@@ -3,6 +3,7 @@
 use alloc::string::String;
 
 use specs::job::JobSpec;
+use specs::unit::GpuCount;
 use specs::wire::peer::ClassCapacity;
 
 use super::fits;
@@ -13,7 +14,14 @@ pub fn could_hold(capacity: &ClassCapacity, spec: &JobSpec) -> bool {
         && may_have_attributes(capacity, &spec.needs)
         && capacity.node_gpus_max >= spec.gpus_per_node
         && capacity.total >= spec.gpus()
+        && nodes_at_most(capacity, spec.gpus_per_node) >= spec.nodes
         && could_carry(capacity, spec)
+}
+
+/// An upper bound for the nodes that have that many GPUs. The summary counts only the largest ones.
+pub fn nodes_at_most(capacity: &ClassCapacity, gpus: GpuCount) -> u32 {
+    let on_smaller = capacity.total.minus(capacity.node_gpus_max.times(capacity.nodes));
+    capacity.nodes.saturating_add(on_smaller.0 / gpus.0.max(1))
 }
 
 /// True if nodes with GPUs of that class may have the attributes, judging by their site's report.

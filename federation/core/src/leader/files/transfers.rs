@@ -88,7 +88,7 @@ impl Leader {
         let peers = peers.collect();
         let mut siblings = self.store_addresses(state);
         siblings.retain(|store| store.name != *name);
-        let mut transfers = self.copies_to_peers(now, state, name);
+        let mut transfers = self.copies_to_peers(state, name);
         transfers.extend(self.files.replication.orders(state, name));
         let mut delete = self.files.stores.take_removed(state, name, report);
         if self.awaits_witnesses(now, state) {
@@ -164,7 +164,7 @@ impl Leader {
 
     /// The folders of this store that peers need: for loans that have not started, and then for
     /// waiting jobs in queue order.
-    fn copies_to_peers(&self, now: Instant, state: &State, name: &StoreId) -> Vec<TransferOrder> {
+    fn copies_to_peers(&self, state: &State, name: &StoreId) -> Vec<TransferOrder> {
         let mut copies =
             Copies { leader: self, state, store: name, seen: BTreeSet::new(), orders: Vec::new() };
         if state.folders.is_empty() {
@@ -179,7 +179,7 @@ impl Leader {
                 }
             }
         }
-        for Staging { job, peer } in self.scheduler.staging(state, &self.sites(now, state)) {
+        for Staging { job, peer } in self.scheduler.staging(state) {
             if let Some(files) = start_files(state, job) {
                 let folders = self.scheduler.file_locations().folders_to_stage(&files, peer);
                 copies.add(job, folders.into_iter(), peer);

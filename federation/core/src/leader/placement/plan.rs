@@ -16,6 +16,7 @@ pub(crate) mod large_inputs;
 mod other_shapes;
 pub(crate) mod peer_sites;
 mod sizes;
+pub(crate) mod spill_timer;
 
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -43,7 +44,8 @@ use crate::leader::queue::held_networks;
 use crate::leader::queue::job_groups::{GroupId, JobGroups};
 use home_site::{excluded_nodes, hold_nodes};
 use large_inputs::InputRules;
-use peer_sites::{PeerDecision, PeerPlanner, SpillTimer};
+use peer_sites::{PeerDecision, PeerPlanner};
+use spill_timer::{SpillTimer, SpillingJob};
 
 /// The maximum number of assignments in one plan.
 pub(crate) const ASSIGNMENTS_MAX: usize = 1_024;
@@ -71,8 +73,8 @@ pub(crate) struct Plan {
     pub waiting_for_engines: Vec<JobId>,
     /// The groups of the waiting jobs that avoid no node.
     pub waiting_groups: BTreeSet<GroupId>,
-    /// Waiting jobs that may spill to a peer, and for how long they have been allowed to.
-    pub may_spill: Vec<(JobId, Millis)>,
+    /// Waiting jobs that may spill to a peer, in queue order.
+    pub may_spill: Vec<SpillingJob>,
     /// Waiting jobs that are about to be granted GPUs at a peer. They need no preemption.
     pub spilling_soon: Vec<JobId>,
     /// The nodes with GPUs for jobs that are still stopping at peers.
@@ -518,9 +520,7 @@ impl Plan {
         }
         self.waiting.push(job.id);
         let Some(timer) = spill else { return };
-        if let Some(expired_for) = timer.expired_for() {
-            self.may_spill.push((job.id, expired_for));
-        }
+        self.may_spill.extend(timer.spilling(job.id, &request.pending.spec));
         if timer.starts_soon(job, at) {
             self.spilling_soon.push(job.id);
         }

@@ -100,5 +100,5 @@ fn will_spill(request: Request<'_>, plan: &PlanResult<'_>) -> bool {
     let mut may_spill = plan.may_spill.iter();
     scores.candidates.iter().any(|candidate| candidate.has_room)
         && !job.is_homebound()
-        && !may_spill.any(|(id, since)| *id == job.id && *since >= GRANT_OVERDUE)
+        && !may_spill.any(|it| it.job == job.id && it.expired_for >= GRANT_OVERDUE)
 }

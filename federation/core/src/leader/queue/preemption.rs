@@ -34,6 +34,7 @@ use super::fair_share::FairShareInputs;
 use super::victims::{PreemptionGoal, VictimSearch, VictimSet};
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::pending_jobs::{PendingJobs, Request};
+use crate::leader::placement::plan::spill_timer::SpillingJob;
 use crate::leader::placement::sites::Sites;
 use crate::leader::placement::start_check::StartCheck;
 
@@ -110,7 +111,7 @@ pub(crate) struct PlanResult<'a> {
     /// Waiting jobs that are about to start at a peer.
     pub spilling_soon: &'a [JobId],
     /// Waiting jobs that may spill, and for how long they have been allowed to.
-    pub may_spill: &'a [(JobId, Millis)],
+    pub may_spill: &'a [SpillingJob],
     pub sites: &'a Sites<'a>,
     pub assignments: &'a [Assignment],
     pub pending_jobs: &'a PendingJobs,

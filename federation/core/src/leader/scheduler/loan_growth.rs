@@ -195,7 +195,7 @@ impl<'a> GrowingLoan<'a> {
         let waiting = plan
             .may_spill
             .iter()
-            .filter_map(|(id, _)| state.jobs.get(id).zip(plan.pending_jobs.get(*id)));
+            .filter_map(|it| state.jobs.get(&it.job).zip(plan.pending_jobs.get(it.job)));
         let mut rivals = waiting
             .filter(|(_, it)| it.spec.priority >= self.spec.priority && it.spec.gpus() <= room);
         rivals.any(|(job, pending)| {

@@ -2,12 +2,10 @@
 //! waiting times that this site forecasts.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use federation_state::command::{AssignmentPlace, LoanPlan};
 use federation_state::rules::elastic::size_within_quota;
-use federation_state::rules::files::inputs::start_files;
 use federation_state::rules::quota::PlannedUse;
 use federation_state::rules::{engines, host_network, peer_proofs};
 use federation_state::state::{Job, JobPhase, State};
@@ -17,14 +15,15 @@ use specs::id::{GpuClass, JobId, SiteId};
 use specs::job::elastic::ElasticSize;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::signals::{ClassForecast, FreeNodes};
-use specs::unit::{Instant, Millis, Timestamp};
+use specs::unit::{Millis, Timestamp};
 use specs::wire::engine::{DemandedAttempt, PodRequest};
 use specs::wire::peer::{DEMANDED_ATTEMPTS_MAX, Demand, ElasticDemand, RepairDemand};
 use specs::wire::prefetch::LISTED_INPUTS_MAX;
 
+use super::host_choice::{HostChoices, Line};
+use crate::leader::clock::LeaderClock;
 use crate::leader::placement::file_locations::FileLocations;
-use crate::leader::placement::pending_jobs::Request;
-use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
+use crate::leader::placement::pending_jobs::{PendingJobs, Request};
 use crate::leader::placement::plan::Plan;
 use crate::leader::placement::sites::Sites;
 use crate::leader::placement::sites::forecast::{WaitHistory, WaitingAges, outlook};
@@ -46,20 +45,18 @@ pub(crate) struct Staging<'a> {
 pub(crate) struct UnplacedJobs {
     /// The jobs with a delayed loan come first. The others are in queue order.
     jobs: Vec<UnplacedJob>,
+    hosts: HostChoices,
     /// A job has begun to wait for a peer since [`UnplacedJobs::take_new_demand`] was called.
     has_new_demand: bool,
     /// How long jobs waited for their first placement here.
     history: WaitHistory,
 }
 
-specs::collections!(UnplacedJobs: jobs);
+specs::collections!(UnplacedJobs: jobs, hosts);
 
 #[derive(Debug, Clone)]
 struct UnplacedJob {
     id: JobId,
-    /// How many times the job has waited for a grant without success. Each turn tries another
-    /// host. None while waiting at home is the better choice.
-    turn: Option<u64>,
     /// The loan that it draws once the nodes have its inputs.
     delayed: Option<Box<LoanPlan>>,
 }
@@ -72,33 +69,28 @@ impl UnplacedJobs {
         }
     }
 
-    /// Replaces the unplaced jobs.
+    /// Replaces the unplaced jobs, and chooses their hosts.
     pub(crate) fn record(
         &mut self,
-        now: Instant,
+        clock: LeaderClock,
         state: &State,
         plan: &Plan,
         pending_jobs: &PendingJobs,
+        files: &FileLocations,
     ) {
-        let terms = state.terms();
-        let leaving: BTreeMap<JobId, Millis> = plan.may_spill.iter().copied().collect();
-        let had_demand: BTreeSet<JobId> =
-            self.jobs.iter().filter(|job| job.turn.is_some()).map(|job| job.id).collect();
+        self.has_new_demand |= self.hosts.review(clock, state, files, &plan.may_spill);
         self.jobs.clear();
         // Without their demand, the host would count their idle GPUs for other jobs.
         for assignment in plan.prefetching.iter().map(|delayed| &delayed.assignment) {
             let AssignmentPlace::There(loan) = &assignment.place else { continue };
             let delayed = Some(Box::new(loan.clone()));
-            self.jobs.push(UnplacedJob { id: assignment.job, turn: Some(0), delayed });
+            self.jobs.push(UnplacedJob { id: assignment.job, delayed });
         }
+        let spill_after = state.terms().spill_after;
         for &id in &plan.waiting {
-            let Some(pending) = pending_jobs.get(id) else { continue };
-            if now.since(pending.since) < terms.spill_after {
-                continue;
+            if pending_jobs.get(id).is_some_and(|it| clock.now.since(it.since) >= spill_after) {
+                self.jobs.push(UnplacedJob { id, delayed: None });
             }
-            let turn = leaving.get(&id).map(|since| since.0 / terms.grant_idle.0.max(1));
-            self.has_new_demand |= turn.is_some() && !had_demand.contains(&id);
-            self.jobs.push(UnplacedJob { id, turn, delayed: None });
         }
     }
 
@@ -130,7 +122,8 @@ impl UnplacedJobs {
             let JobPhase::Queued(_) = job.phase else { continue };
             let Some(pending) = pending_jobs.get(unplaced.id) else { continue };
             let request = Request { job, pending };
-            let Some(class) = demanded_class(state, sites, files, request, unplaced, peer) else {
+            let line = self.hosts.line_of(job.id);
+            let Some(class) = demanded_class(state, sites, files, job, unplaced, line, peer) else {
                 continue;
             };
             let Some(new) = sized_demand(state, sites, request, peer, class) else { continue };
@@ -153,8 +146,6 @@ impl UnplacedJobs {
     pub(crate) fn staging<'a>(
         &self,
         state: &'a State,
-        pending_jobs: &PendingJobs,
-        sites: &Sites<'_>,
         files: &FileLocations,
         claims: &Claims,
     ) -> Vec<Staging<'a>> {
@@ -164,18 +155,15 @@ impl UnplacedJobs {
             let job = state.jobs.get(&claim.job).filter(|job| job.is_queued());
             all.extend(job.zip(peer).map(|(job, peer)| Staging { job, peer: &peer.site }));
         }
-        let with_files = self.jobs.iter().filter(|it| state.job_files.contains(&it.id));
+        let spilling = self.jobs.iter().filter(|it| {
+            state.job_files.contains(&it.id)
+                && (it.delayed.is_some() || self.hosts.line_of(it.id).is_some())
+        });
         let limit = STAGED_JOBS_MAX + self.jobs.partition_point(|it| it.delayed.is_some());
-        for (unplaced, turn) in with_files.filter_map(|it| Some((it, it.turn?))).take(limit) {
-            let id = unplaced.id;
-            let Some((job, pending)) = state.jobs.get(&id).zip(pending_jobs.get(id)) else {
-                continue;
-            };
-            let turn = staging_turn(state, sites, files, Request { job, pending }, turn);
-            let chosen = choose_host(state, sites, job, pending, turn).map(|(site, _)| site);
-            let chosen = chosen.filter(|_| unplaced.delayed.is_none());
+        for job in spilling.take(limit).filter_map(|it| state.jobs.get(&it.id)) {
+            let chosen = self.hosts.line_of(job.id).map(|line| &line.site);
             for peer in state.peers.keys().filter(|_| job.is_queued()) {
-                if chosen.as_ref() == Some(peer) || files.are_at_peer(state, job, peer) {
+                if chosen == Some(peer) || files.are_at_peer(state, job, peer) {
                     all.push(Staging { job, peer });
                 }
             }
@@ -276,11 +264,11 @@ fn demanded_class(
     state: &State,
     sites: &Sites<'_>,
     files: &FileLocations,
-    request: Request<'_>,
+    job: &Job,
     unplaced: &UnplacedJob,
+    line: Option<&Line>,
     peer: &SiteId,
 ) -> Option<GpuClass> {
-    let Request { job, pending } = request;
     if let Some(loan) = &unplaced.delayed {
         return loan.slots.first().filter(|_| loan.peer == *peer).map(|slot| slot.class.clone());
     }
@@ -288,49 +276,9 @@ fn demanded_class(
     if let Some(requested) = sites.status(peer).and_then(|status| status.request_for(job)) {
         return Some(requested.class.clone());
     }
-    let turn = staging_turn(state, sites, files, request, unplaced.turn?);
-    let (site, class) = choose_host(state, sites, job, pending, turn)?;
+    let line = line.filter(|line| line.site == *peer)?;
     // Granted GPUs would be idle while the job's files are in transit.
-    (site == *peer && files.are_at_peer(state, job, peer)).then_some(class)
-}
-
-/// A job stays with its best host while its files are on their way there.
-fn staging_turn(
-    state: &State,
-    sites: &Sites<'_>,
-    locations: &FileLocations,
-    request: Request<'_>,
-    turn: u64,
-) -> u64 {
-    let Some(files) = start_files(state, request.job) else { return turn };
-    let Some((best, _)) = choose_host(state, sites, request.job, request.pending, 0) else {
-        return turn;
-    };
-    let is_in_transit = !locations.are_staged(&files, &best)
-        && locations.obstacle(&files, &best).is_none()
-        && locations.exceeded_limit(&files, &best).is_none();
-    if is_in_transit { 0 } else { turn }
-}
-
-/// Chooses among the peers and classes that could hold the job: the best score in the first turn,
-/// and the next best in each further turn. A home knows neither a host's lend rules nor its nodes.
-fn choose_host(
-    state: &State,
-    sites: &Sites<'_>,
-    job: &Job,
-    pending: &PendingJob,
-    turn: u64,
-) -> Option<(SiteId, GpuClass)> {
-    // Granted GPUs that the account's quota excludes would be idle, and would prevent the host from
-    // granting others.
-    let closed = PlannedUse::default().closed_to(state, &pending.charge, &pending.spec).ok()?;
-    let scores = sites.scores(job, pending);
-    let candidates = scores.candidates.iter();
-    let eligible: Vec<_> =
-        candidates.filter(|it| it.could_hold && !closed.contains(&it.class)).collect();
-    let nth = turn.checked_rem(eligible.len() as u64)?;
-    let chosen = eligible.get(usize::try_from(nth).ok()?)?;
-    Some((chosen.site.clone(), chosen.class.clone()))
+    files.are_at_peer(state, job, peer).then(|| line.class.clone())
 }
 
 /// A full demand still names one job of each further user, whom a blocked sweep would hide.

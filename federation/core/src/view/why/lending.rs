@@ -77,6 +77,17 @@ pub(super) fn paused(state: &State, sites: &Sites<'_>, peer: &Peer) -> Option<Re
     Some(Reason::new("it has paused the peering", format!("`federation site resume` at {site}")))
 }
 
+/// The peer's rules give this site none of the classes that the job accepts.
+pub(super) fn lends_nothing(status: Option<&PeerStatus>, spec: &JobSpec) -> Option<Reason> {
+    let status = status?;
+    let classes = status.capacity.iter().map(|it| &it.class);
+    let suitable: Vec<&GpuClass> = classes.filter(|it| fits::class_will_do(spec, it)).collect();
+    (!suitable.is_empty() && !suitable.iter().any(|class| status.lends(class))).then(|| {
+        let constraint = format!("lends no {} to this site", list(&suitable));
+        Reason::new(constraint, "`federation site lend set` there")
+    })
+}
+
 /// The peer does not lend some GPUs of the class, because it has recalled guests.
 pub(super) fn pause_after_recall(status: Option<&PeerStatus>, class: &GpuClass) -> Option<Reason> {
     let pause = status?.lending_pauses.iter().find(|pause| class.covers(&pause.class))?;

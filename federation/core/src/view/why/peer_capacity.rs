@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use federation_state::rules::capacity::{could_carry, may_have_attributes};
+use federation_state::rules::capacity::{could_carry, may_have_attributes, nodes_at_most};
 use federation_state::rules::fits;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::wire::peer::ClassCapacity;
@@ -37,6 +37,13 @@ pub(super) fn why(capacity: &[ClassCapacity], spec: &JobSpec) -> Reason {
     if total < spec.gpus().0 {
         let constraint = format!("has {total} suitable GPUs, the job asks {ask}");
         return Reason::new(constraint, format!("{} more GPUs", spec.gpus().0 - total));
+    }
+    let each = spec.gpus_per_node;
+    let nodes = fitting.iter().map(|it| nodes_at_most(it, each)).max().unwrap_or(0);
+    if nodes < spec.nodes {
+        let constraint =
+            format!("has at most {nodes} node(s) with {each} GPUs, the job asks {ask}");
+        return Reason::new(constraint, format!("{} more such node(s)", spec.nodes - nodes));
     }
     let change = match spec.gpus().0.saturating_sub(free) {
         0 => format!("{} free on each of {} nodes", spec.gpus_per_node, spec.nodes),

@@ -23,7 +23,7 @@ use super::messages::{NETWORK_RULE, PORTS_RULE, Reason, bytes, money, span};
 use super::{images, peer_capacity, peer_proofs, policy, quota};
 use crate::leader::Leader;
 use crate::leader::placement::plan::home_site::could_run_at_home;
-use crate::leader::placement::plan::peer_sites::SpillTimer;
+use crate::leader::placement::plan::spill_timer::SpillTimer;
 use crate::leader::placement::sites::forecast::{nodes_with, wait_for};
 use crate::leader::placement::sites::{PeerStatus, SiteCandidate};
 
@@ -35,8 +35,9 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
     let could_run = could_run_at_home(state, leader.capacity(state), job, spec, closed);
     let waited = leader.seen_since(job.id).map_or(Millis::ZERO, |since| now.since(since));
     let sites = leader.sites(now, state);
-    let timer = SpillTimer::new(Arc::new(sites.compute_scores(job, spec)), waited, could_run)
-        .with_engines(state, spec);
+    let timer =
+        SpillTimer::new(Arc::new(sites.compute_scores(job, spec)), waited, could_run, closed)
+            .with_engines(state, spec);
     let mut answers = Vec::new();
     for peer in state.peers.values() {
         let capacity = leader.peer_capacity(&peer.site);
@@ -49,6 +50,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         let mut reason = not_considered(state, leader, now, spec, peer)
             .or_else(|| super::prefetch::wait(state, leader, job, Some(&peer.site)))
             .or_else(|| super::lending::paused(state, &sites, peer))
+            .or_else(|| super::lending::lends_nothing(sites.status(&peer.site), spec))
             .or_else(|| super::engines::at_peer(leader, job, peer))
             .or_else(|| super::lending::short_notice(state, &sites, spec, peer))
             .or_else(|| images::earlier_release(leader, spec, peer))
@@ -64,7 +66,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
             .unwrap_or_else(|| match candidate {
                 Some(candidate) if peer_capacity::could_grant(capacity, spec) => {
                     let mut reason = not_chosen(spec, &timer, candidate, sites.status(&peer.site));
-                    if timer.expired_for().is_some() {
+                    if timer.waited >= timer.patience_for(candidate) {
                         reason.constraint.extend(network_note(state, spec, peer));
                     }
                     reason
@@ -156,12 +158,10 @@ fn not_chosen(
 ) -> Reason {
     let pause = super::lending::pause_after_recall(status, &candidate.class);
     if !candidate.has_room {
-        let mut reason = no_room(spec, candidate, status);
-        reason.constraint.extend(pause.map(|pause| format!("; it {}", pause.constraint)));
-        return reason;
+        return no_room(spec, candidate, status, pause);
     }
-    if timer.expired_for().is_none() {
-        return waits_at_home(timer, candidate);
+    if timer.waited < timer.patience_for(candidate) {
+        return waits_for_cheaper_site(timer, candidate);
     }
     if let Some(best) = timer.scores.candidates.first().filter(|best| best.site != candidate.site) {
         let constraint =
@@ -177,24 +177,33 @@ fn not_chosen(
     })
 }
 
-fn waits_at_home(timer: &SpillTimer, candidate: &SiteCandidate) -> Reason {
-    let left = span(timer.remaining());
-    let waits = format!(
-        "it waits {} at home first, and has waited {}",
-        span(timer.patience),
-        span(timer.waited)
-    );
-    if candidate.transfer > Millis::ZERO && candidate.transfer.times(2) >= timer.patience {
+fn waits_for_cheaper_site(timer: &SpillTimer, candidate: &SiteCandidate) -> Reason {
+    let patience = timer.patience_for(candidate);
+    let left = span(patience.minus(timer.waited));
+    let cheapest = timer.cheapest_host().filter(|host| host.site != candidate.site);
+    let (place, cheaper_rate) = match cheapest {
+        Some(host) => (format!("at {}", host.site), host.rate),
+        None => (String::from("at home"), candidate.home_rate),
+    };
+    let waits =
+        format!("it waits {} {place} first, and has waited {}", span(patience), span(timer.waited));
+    if candidate.transfer > Millis::ZERO && candidate.transfer.times(2) >= patience {
         let data = bytes(candidate.missing);
         let constraint = format!("data: {data} would take {}; {waits}", span(candidate.transfer));
         return Reason::new(constraint, format!("{left} more, its data there, or a faster link"));
     }
     let rate = money(candidate.rate);
-    let constraint = format!("{rate} a GPU-hour, at home {}; {waits}", money(timer.scores.home));
+    let constraint = format!("{rate} a GPU-hour, {place} {}; {waits}", money(cheaper_rate));
     Reason::new(constraint, format!("{left} more, or a lower price"))
 }
 
-fn no_room(spec: &JobSpec, candidate: &SiteCandidate, status: Option<&PeerStatus>) -> Reason {
+/// `pause` is the host's pause after a recall.
+fn no_room(
+    spec: &JobSpec,
+    candidate: &SiteCandidate,
+    status: Option<&PeerStatus>,
+    pause: Option<Reason>,
+) -> Reason {
     let each = spec.gpus_per_node;
     let class = &candidate.class;
     let Some(forecast) = status.and_then(|status| status.outlook_of(class)) else {
@@ -204,12 +213,20 @@ fn no_room(spec: &JobSpec, candidate: &SiteCandidate, status: Option<&PeerStatus
         );
     };
     let nodes = nodes_with(forecast, each);
-    let wait = match wait_for(forecast, spec.nodes) {
-        Some(wait) => format!("; such jobs wait {} there", span(wait)),
-        None => String::new(),
-    };
-    let constraint =
-        format!("{nodes} nodes with {each} free {class}, the job needs {}{wait}", spec.nodes);
+    if nodes >= spec.nodes {
+        let constraint = format!(
+            "its lend rules leave {} {class} for this site, the job needs {}",
+            candidate.offered,
+            spec.gpus()
+        );
+        let change = "the end of other guests, or a higher limit there";
+        return pause.unwrap_or_else(|| Reason::new(constraint, change));
+    }
+    let mut constraint =
+        format!("{nodes} nodes with {each} free {class}, the job needs {}", spec.nodes);
+    let wait = wait_for(forecast, spec.nodes);
+    constraint.extend(wait.map(|wait| format!("; such jobs wait {} there", span(wait))));
+    constraint.extend(pause.map(|pause| format!("; it {}", pause.constraint)));
     let more = spec.nodes.saturating_sub(nodes);
     Reason::new(constraint, format!("{more} more nodes with {each} free {class}"))
 }
@@ -225,7 +242,7 @@ fn cost(timer: &SpillTimer, candidate: &SiteCandidate) -> SiteCost {
         stale: candidate.stale.clone(),
         late: candidate.is_late,
         best: timer.scores.candidates.first() == Some(candidate),
-        patience: timer.patience,
+        patience: timer.patience_for(candidate),
     }
 }
 

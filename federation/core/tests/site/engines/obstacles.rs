@@ -176,7 +176,10 @@ fn a_job_ends_once_its_home_and_its_host_have_refused_it() {
 fn a_refused_gang_ends_if_an_idle_peer_does_not_take_it() {
     let mut home = berlin();
     let mut host = current_site("giga");
-    host.start_agent("g1", 8);
+    // Its report does not show that only one node is large enough.
+    for (node, gpus) in [("g1", 8), ("g22", 2), ("g333", 2)] {
+        host.start_agent(node, gpus);
+    }
     home.join("giga");
     host.join("berlin");
     home.submit(1, gang(2, 4));

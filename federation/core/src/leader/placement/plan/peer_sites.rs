@@ -3,7 +3,6 @@
 mod sizes;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::sync::Arc;
 
 use federation_state::command::LoanPlan;
 use federation_state::rules::node_quota::NodeQuota;
@@ -11,12 +10,12 @@ use federation_state::rules::quota::PlannedUse;
 use federation_state::rules::{engines, fits};
 use federation_state::state::{Job, State};
 use specs::id::{GpuClass, NodeId, SiteId};
-use specs::job::JobSpec;
-use specs::unit::{Millis, Timestamp};
+use specs::unit::Millis;
 use specs::wire::engine::attempt_attribute;
 
 use super::home_site::could_run_at_home;
 use super::large_inputs::InputRules;
+use super::spill_timer::SpillTimer;
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::AskKey;
@@ -28,65 +27,8 @@ use crate::leader::queue::backfill::PATIENCE;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::lease_ends::{FreeSoon, SPILL_DELAY};
 
-/// A job is about to start if a peer has room and its [`SpillTimer`] is this close to expiry.
-const STARTS_SOON: Millis = Millis(5_000);
 /// Nodes at a peer are held for a job once its [`SpillTimer`] has been expired for this long.
 const HOLD_AFTER: Millis = Millis(10_000);
-
-/// How long a job waits at home before it may spill to a peer.
-pub(crate) struct SpillTimer {
-    pub scores: Arc<SiteScores>,
-    pub waited: Millis,
-    /// The waiting time at which the timer expires.
-    pub patience: Millis,
-    /// The job may soon get nodes from an engine of its home.
-    awaits_engine: bool,
-    /// The nodes that the plan keeps for an elastic job while it waits for more.
-    pub(super) available_nodes: u32,
-}
-
-impl SpillTimer {
-    pub(crate) fn new(scores: Arc<SiteScores>, waited: Millis, could_run_at_home: bool) -> Self {
-        Self {
-            patience: scores.patience(could_run_at_home),
-            scores,
-            waited,
-            awaits_engine: false,
-            available_nodes: 0,
-        }
-    }
-
-    /// Gives the engines of the job's home their time.
-    pub(crate) fn with_engines(self, state: &State, spec: &JobSpec) -> Self {
-        if self.waited >= engines::SPILL_AFTER || !engines::is_any_ready(state, spec) {
-            return self;
-        }
-        Self { patience: self.patience.max(engines::SPILL_AFTER), awaits_engine: true, ..self }
-    }
-
-    /// For how long the job has been allowed to spill; none while it has to wait at home.
-    pub(crate) fn expired_for(&self) -> Option<Millis> {
-        (self.waited >= self.patience).then(|| self.waited.minus(self.patience))
-    }
-
-    pub(crate) fn remaining(&self) -> Millis {
-        self.patience.minus(self.waited)
-    }
-
-    /// True if the job is about to start at a peer or on an engine.
-    pub(super) fn starts_soon(&self, job: &Job, at: Timestamp) -> bool {
-        if self.awaits_engine || self.available_nodes > 0 {
-            return true;
-        }
-        let is_near_expiry = match self.expired_for() {
-            None => self.remaining() <= STARTS_SOON,
-            Some(expired_for) => expired_for < STARTS_SOON,
-        };
-        let mut candidates = self.scores.candidates.iter();
-        is_near_expiry
-            && candidates.any(|it| it.has_room && job.avoids(&it.site, at) == Millis::ZERO)
-    }
-}
 
 /// The decision for a job that does not fit at home.
 pub(super) enum PeerDecision {
@@ -164,8 +106,9 @@ impl<'a> PeerPlanner<'a> {
             return PeerDecision::StayHome;
         }
         let waited = self.inputs.now.since(pending.since);
-        let mut timer = SpillTimer::new(self.sites.scores(job, pending), waited, could_run)
-            .with_engines(self.state, &pending.spec);
+        let mut timer =
+            SpillTimer::new(self.sites.scores(job, pending), waited, could_run, &key.closed)
+                .with_engines(self.state, &pending.spec);
         // A job that is forecast to start at home sooner than it could at a peer waits for that.
         if could_run && self.free_soon.take(&pending.spec, home) && timer.expired_for().is_some() {
             timer.patience = timer.patience.max(SPILL_DELAY);
@@ -173,7 +116,7 @@ impl<'a> PeerPlanner<'a> {
         let Some(expired_for) = timer.expired_for() else { return PeerDecision::Wait(timer) };
         let drawn = match pending.spec.elastic {
             Some(_) => self.draw_largest(request, quota, &mut timer, 0),
-            None => self.draw_loan(request, key, &timer.scores, expired_for),
+            None => self.draw_loan(request, key, &timer.affordable, expired_for),
         };
         if let Some((class, loan)) = drawn {
             return PeerDecision::Loan(class, loan);
@@ -186,7 +129,7 @@ impl<'a> PeerPlanner<'a> {
             && self.inputs.claims.repair_of(job.id).is_none()
             && self.hold_tried.insert(AskKey { network: None, ..key.clone() })
         {
-            self.hold_nodes(request, &key.closed, &timer.scores);
+            self.hold_nodes(request, &key.closed, &timer.affordable);
         }
         PeerDecision::Wait(timer)
     }
@@ -254,7 +197,7 @@ impl<'a> PeerPlanner<'a> {
             return None;
         }
         let mut best_with_room = None;
-        let mut avoids_a_site = false;
+        let mut avoids_a_site = scores.is_partial;
         for candidate in scores.candidates.iter().filter(|it| !key.closed.contains(&it.class)) {
             if request.pending.spec.nodes < candidate.min_nodes {
                 continue;

@@ -7,19 +7,16 @@
 //!        delay: the wait for room, plus the transfer of the data
 //! ```
 //!
-//! A job that does not fit at home waits there until the wait has cost as much as spilling would
-//! add. This needs no forecast of when the home has room, and it costs at most twice as much as the
-//! best choice in hindsight.
-//!
 //! # Invariants
 //! * Scores are not in the log. A wrong or late signal costs only money or time.
 //! * A site that has refused the job before comes after all others.
 //! * For an elastic job, a larger size comes before a lower cost.
 //! * Equal inputs have equal scores. Ties are broken by the job's preferred class, then by existing
-//!   grants, then by the most free GPUs, then by name.
+//!   grants, then by the most offered GPUs, then by name.
 
 pub(crate) mod cost;
 pub(crate) mod forecast;
+mod patience;
 
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -48,8 +45,8 @@ use specs::wire::peer::{ClassCapacity, LendOffer, LendingPause};
 
 use super::file_locations::{FileLocations, data_folders};
 use super::pending_jobs::PendingJob;
-use super::spill::work_patience;
 use cost::{AgedSignals, SiteRates};
+use patience::Patience;
 
 /// The assumed run time of a job without a time limit or history.
 const RUN_UNKNOWN: Millis = Millis(3_600_000);
@@ -94,6 +91,11 @@ pub(crate) struct PeerStatus {
 }
 
 impl PeerStatus {
+    /// False if the host's lend rules give this site no GPUs of the class.
+    pub(crate) fn lends(&self, class: &GpuClass) -> bool {
+        !self.unlent_classes.contains(class)
+    }
+
     /// False for an older host, and for a class that only its engines have.
     pub(crate) fn takes_any_size(&self, class: &GpuClass) -> bool {
         self.offers.iter().any(|offer| offer.class == *class)
@@ -109,7 +111,7 @@ impl PeerStatus {
 
     /// An estimate of the nodes with that many GPUs which this site could use now.
     pub(crate) fn offered_nodes(&self, class: &GpuClass, gpus: GpuCount) -> u32 {
-        let outlook = self.outlook_of(class).filter(|_| !self.unlent_classes.contains(class));
+        let outlook = self.outlook_of(class).filter(|_| self.lends(class));
         let Some(outlook) = outlook.filter(|_| gpus > GpuCount::ZERO) else { return 0 };
         let free = forecast::nodes_with(outlook, gpus);
         match self.offers.iter().find(|offer| offer.class == *class) {
@@ -145,8 +147,12 @@ pub(crate) struct SiteCandidate {
     pub could_hold: bool,
     /// True if this site holds a grant of the class there.
     is_held: bool,
-    /// True if the site's last report shows room for the gang.
+    /// True if the site's last report offers room for the gang.
     pub has_room: bool,
+    /// The GPUs that this site could use there now.
+    pub offered: GpuCount,
+    /// True if the site has engines, which offer nothing but may get nodes for the gang.
+    pub may_request_nodes: bool,
     /// The smallest size at which the site takes the job.
     pub min_nodes: u32,
     /// The size that the site's last report promises an elastic job; otherwise zero.
@@ -159,6 +165,8 @@ pub(crate) struct SiteCandidate {
     pub run: Millis,
     /// The rate of a GPU-hour, all costs included.
     pub rate: MicroEuro,
+    /// The same at the job's home.
+    pub home_rate: MicroEuro,
     /// The total cost per GPU.
     pub total: MicroEuro,
     /// True if the job would miss its deadline.
@@ -166,7 +174,6 @@ pub(crate) struct SiteCandidate {
     /// True if the site has refused the job before.
     pub has_refused: bool,
     pub stale: Vec<String>,
-    free: GpuCount,
     /// The position of the class in the job's list.
     preference: usize,
 }
@@ -176,21 +183,11 @@ pub(crate) struct SiteCandidate {
 pub(crate) struct SiteScores {
     /// The best first.
     pub candidates: Vec<SiteCandidate>,
-    /// How long the job waits at home before it spills, if its home could ever run it.
-    patience: Millis,
-    /// The minimum wait at home.
-    least: Millis,
+    /// True if hosts are left out that other jobs with the same request may use.
+    pub is_partial: bool,
+    pub patience: Patience,
     /// The assumed run time.
     pub run: Millis,
-    /// The rate of a GPU-hour at home.
-    pub home: MicroEuro,
-}
-
-impl SiteScores {
-    /// How long the job waits at home. There is nothing to wait for if its home can never run it.
-    pub(crate) fn patience(&self, could_run_at_home: bool) -> Millis {
-        if self.patience > self.least && !could_run_at_home { self.least } else { self.patience }
-    }
 }
 
 /// The part of the scores that is the same for all jobs.
@@ -320,10 +317,8 @@ impl<'a> Sites<'a> {
         }
         self.avoid_failed_setups(job, spec, &mut candidates);
         candidates.sort_by(|one, other| order_of(one).cmp(&order_of(other)));
-        let home = candidates.first().map_or(MicroEuro::ZERO, |best| self.home_rate(&best.class));
-        let patience = self.patience(job, spec, run, candidates.first());
-        let least = self.state.terms().spill_after;
-        SiteScores { candidates, patience, least, run, home }
+        let patience = Patience::of(self.state, &weights(self.state), job, spec, self.at);
+        SiteScores { candidates, is_partial: false, patience, run }
     }
 
     /// Removes the sites at which the job's setup step has failed, if another site could run it.
@@ -396,16 +391,16 @@ impl<'a> Sites<'a> {
         for class in classes.into_iter().filter(|class| fits::may_take(self.state, spec, class)) {
             let spec = &*status.smallest(spec, class);
             let capacity = status.capacity.iter().find(|it| it.class == *class);
-            let could_hold = capacity.is_some_and(|it| {
+            let could_hold = capacity.filter(|_| status.lends(class)).is_some_and(|it| {
                 could_hold(it, spec) && (!asks_for_proofs || it.proven >= spec.gpus())
             });
             let is_held = rates.held.contains(&(peer.site.clone(), class.clone()));
             if (!could_hold && !is_held) || !self.notice(&peer.site, class).suits(spec) {
                 continue;
             }
-            let free = capacity.map_or(GpuCount::ZERO, |it| it.free);
-            let (has_room, wait) = self.availability(spec, free, status.outlook_of(class));
-            let wait = if is_held { Millis::ZERO } else { wait };
+            let Availability { offered, has_room, wait } = self.availability(spec, class, status);
+            // An older host does not say whether this site's grants are in use.
+            let wait = if is_held && !status.takes_any_size(class) { Millis::ZERO } else { wait };
             let key = (peer.site.clone(), class.clone());
             let (rate, stale) = rates.of.get(&key).cloned().unwrap_or_default();
             let delay = wait.plus(transfer);
@@ -418,6 +413,8 @@ impl<'a> Sites<'a> {
                 could_hold,
                 is_held,
                 has_room,
+                offered,
+                may_request_nodes: status.has_engines && !has_room,
                 min_nodes: spec.nodes,
                 offered_size: status.offered_size(spec, class).unwrap_or(0),
                 wait,
@@ -425,69 +422,50 @@ impl<'a> Sites<'a> {
                 missing,
                 run,
                 rate,
+                home_rate: self.home_rate(class),
                 total,
                 is_late: job.due().is_some_and(|due| ends > due),
                 stale,
                 has_refused: refusals(job).any(|host| *host == peer.site),
-                free,
                 preference,
             });
         }
     }
 
-    /// Whether the site has room for the gang, and the forecast wait for room.
-    fn availability(
-        &self,
-        spec: &JobSpec,
-        free: GpuCount,
-        outlook: Option<&ClassForecast>,
-    ) -> (bool, Millis) {
-        // A site of an earlier version reports only its free GPUs.
-        let Some(outlook) = outlook else {
-            let has_room = free >= spec.gpus();
-            let wait = if has_room { Millis::ZERO } else { self.rates().weights.unknown_wait };
-            return (has_room, wait);
-        };
-        if forecast::nodes_with(outlook, spec.gpus_per_node) >= spec.nodes {
-            return (true, Millis::ZERO);
+    /// What the host offers the gang now, and the forecast wait for room.
+    fn availability(&self, spec: &JobSpec, class: &GpuClass, status: &PeerStatus) -> Availability {
+        let offer = status.offers.iter().find(|offer| offer.class == *class);
+        let capacity = status.capacity.iter().find(|it| it.class == *class);
+        // An older host reports only its free GPUs, whatever its lend rules allow.
+        let lendable =
+            offer.map(|it| it.lendable).or(capacity.map(|it| it.free)).unwrap_or_default();
+        let idle = offer.map_or(GpuCount::ZERO, |it| it.idle);
+        let offered = lendable.plus(idle);
+        let outlook = status.outlook_of(class);
+        // Each idle GPU may complete a node.
+        let has_nodes = outlook.is_none_or(|outlook| {
+            forecast::nodes_with(outlook, spec.gpus_per_node).saturating_add(idle.0) >= spec.nodes
+        });
+        if has_nodes && offered >= spec.gpus() {
+            return Availability { offered, has_room: true, wait: Millis::ZERO };
         }
-        let comes_back = free.plus(outlook.reclaimable) >= spec.gpus();
-        let idle = self.state.terms().grant_idle;
-        let forecast = forecast::wait_for(outlook, spec.nodes);
-        let wait = match forecast {
-            Some(wait) if comes_back => wait.min(idle),
-            None if comes_back => idle,
+        let comes_back = outlook.is_some_and(|it| lendable.plus(it.reclaimable) >= spec.gpus());
+        let returned_after = self.state.terms().grant_idle;
+        let wait = match outlook.and_then(|outlook| forecast::wait_for(outlook, spec.nodes)) {
+            Some(wait) if comes_back => wait.min(returned_after),
+            None if comes_back => returned_after,
             Some(wait) => wait,
             None => self.rates().weights.unknown_wait,
         };
-        (false, wait)
+        Availability { offered, has_room: false, wait }
     }
+}
 
-    /// How long the job waits at home, counted from the start of its wait.
-    fn patience(
-        &self,
-        job: &Job,
-        spec: &JobSpec,
-        run: Millis,
-        best: Option<&SiteCandidate>,
-    ) -> Millis {
-        let least = self.state.terms().spill_after;
-        let Some(best) = best else { return least };
-        if setup::avoids_home(self.state, job, spec, self.at) {
-            return least;
-        }
-        let weights = &self.rates().weights;
-        let there = cost::over(best.rate, run).plus(cost::over(weights.wait, best.transfer));
-        let more = there.minus(cost::over(self.home_rate(&best.class), run));
-        let patience =
-            cost::until(weights.wait, more).plus(work_patience(weights, attained(job, spec)));
-        let patience = least.max(patience.min(weights.patience_max));
-        // A job that would miss its deadline does not wait for a better price.
-        let Some(due) = job.due() else { return patience };
-        let taken = run.plus(best.wait).plus(best.transfer);
-        let latest = due.0.saturating_sub(taken.0);
-        patience.min(least.max(Millis(latest.saturating_sub(job.submitted_at.0))))
-    }
+/// See the fields of [`SiteCandidate`].
+struct Availability {
+    offered: GpuCount,
+    has_room: bool,
+    wait: Millis,
 }
 
 /// The sort key of candidates. The smallest is the best.
@@ -499,7 +477,7 @@ fn order_of(candidate: &SiteCandidate) -> impl Ord + '_ {
         candidate.total,
         candidate.preference,
         !candidate.is_held,
-        Reverse(candidate.free),
+        Reverse(candidate.offered),
         &candidate.site,
         &candidate.class,
     )

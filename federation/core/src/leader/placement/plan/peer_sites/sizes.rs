@@ -8,9 +8,10 @@ use federation_state::state::yielding::YieldReason;
 use specs::id::GpuClass;
 use specs::unit::Millis;
 
-use super::{PeerDecision, PeerPlanner, STARTS_SOON, SpillTimer};
+use super::{PeerDecision, PeerPlanner};
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::pending_jobs::{AvailableSize, Request};
+use crate::leader::placement::plan::spill_timer::{STARTS_SOON, SpillTimer};
 use crate::leader::placement::sites::{GRANT_AWAITED, SiteCandidate, SiteScores};
 use crate::leader::queue::claims::RepairClaim;
 
@@ -40,9 +41,9 @@ impl PeerPlanner<'_> {
             return self.settle_at_home(request, home_nodes);
         }
         let waited = self.inputs.now.since(pending.since);
-        let mut timer = SpillTimer::new(self.sites.scores(job, pending), waited, true);
+        let mut timer = SpillTimer::new(self.sites.scores(job, pending), waited, true, &[]);
         let claimed = self.claimed_size(request, quota, &timer.scores);
-        let offered = self.peer_sizes(request, quota, &timer.scores).offered;
+        let offered = self.peer_sizes(request, quota, &timer.affordable).offered;
         if claimed <= home_nodes && (offered <= home_nodes || timer.remaining() > STARTS_SOON) {
             return self.settle_at_home(request, home_nodes);
         }
@@ -66,14 +67,14 @@ impl PeerPlanner<'_> {
         home_nodes: u32,
     ) -> Option<(GpuClass, LoanPlan)> {
         timer.available_nodes = self.claimed_size(request, quota, &timer.scores).max(home_nodes);
-        let PeerSizes { allowed, offered } = self.peer_sizes(request, quota, &timer.scores);
+        let PeerSizes { allowed, offered } = self.peer_sizes(request, quota, &timer.affordable);
         if allowed <= timer.available_nodes {
             return None;
         }
         if let Some(drawn) = self.draw_sized(request, quota, timer, allowed) {
             return Some(drawn);
         }
-        let granted = self.granted_size(request, quota, &timer.scores);
+        let granted = self.granted_size(request, quota, &timer.affordable);
         let nodes = granted.filter(|nodes| *nodes > timer.available_nodes)?;
         let drawn = self.draw_sized(request, quota, timer, nodes)?;
         timer.available_nodes = nodes;
@@ -113,9 +114,8 @@ impl PeerPlanner<'_> {
         {
             return PeerDecision::StayHome;
         }
-        let timer = SpillTimer::new(self.sites.scores(job, pending), Millis::ZERO, true);
-        let patience = AvailableSize::SETTLES_AFTER;
-        PeerDecision::Wait(SpillTimer { patience, available_nodes: home_nodes, ..timer })
+        let timer = SpillTimer::new(self.sites.scores(job, pending), Millis::ZERO, true, &[]);
+        PeerDecision::Wait(timer.settling(AvailableSize::SETTLES_AFTER, home_nodes))
     }
 
     fn draw_sized(
@@ -128,7 +128,7 @@ impl PeerPlanner<'_> {
         let job = request.job;
         let pending = &request.pending.with_nodes(job, nodes);
         let key = pending.key(quota.closed_to(self.state, &pending.charge, &pending.spec).ok()?);
-        self.draw_loan(Request { job, pending }, &key, &timer.scores, timer.expired_for()?)
+        self.draw_loan(Request { job, pending }, &key, &timer.affordable, timer.expired_for()?)
     }
 
     /// The largest size that the unused grants of one peer cover.
@@ -142,7 +142,7 @@ impl PeerPlanner<'_> {
         let key = pending.key(quota.closed_to(self.state, &pending.charge, &pending.spec).ok()?);
         let sizes = pending.spec.elastic.filter(|_| !self.full.contains(&key))?;
         let mut largest = None;
-        let mut skips_a_site = false;
+        let mut skips_a_site = scores.is_partial;
         for candidate in scores.candidates.iter().filter(|it| it.min_nodes == sizes.min) {
             let Some(allowed) = self.allowed_size(request, quota, candidate) else { continue };
             if !self.is_ready_for(job, candidate) {
