@@ -210,9 +210,9 @@ impl Leader {
         self.rollback.check_node_report(at, state, report)?;
         let mut commands = self.nodes.handle_report(self.clock(now), state, report)?;
         commands.extend(self.scheduler.engines.handle_report(now, state, report));
-        self.files.in_transit.handle_node_report(now, state, report);
         self.network.handle_report(state, report);
         if !self.nodes.is_late(report) {
+            self.files.in_transit.handle_node_report(now, state, report);
             self.network_checks.handle_report(now, state, report);
         }
         self.scheduler.prefetches.handle_node_report(state, report);

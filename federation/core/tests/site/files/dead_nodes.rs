@@ -55,6 +55,15 @@ fn a_gang_waits_for_the_checkpoint_of_a_survivor_but_not_for_its_outputs_or_a_de
 }
 
 #[test]
+fn a_report_that_was_overtaken_does_not_end_the_wait_for_a_checkpoint() {
+    let mut site = ended_gang(&Outcome::of(Ending::Lost, ""));
+    let earlier = site.next_report("n1", 1, 8, Vec::new());
+    report_from_node(&mut site, pending_for("berlin"));
+    site.leader.handle_node_report(site.instant(), site.wall(), &site.state, &earlier).unwrap();
+    assert!(waits_after(&mut site, 30));
+}
+
+#[test]
 fn a_node_that_dies_with_a_checkpoint_gets_the_time_of_an_agents_restart() {
     for outcome in endings() {
         let mut site = ended_gang(&outcome);
