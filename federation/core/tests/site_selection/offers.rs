@@ -137,6 +137,18 @@ fn a_job_stays_in_one_line_until_another_host_offers_room() {
 }
 
 #[test]
+fn a_job_tries_the_next_full_host_after_ten_minutes_and_still_takes_any_offer() {
+    let mut all = ManySites::at_prices(300, &[100, 200]);
+    all.hosts.iter_mut().for_each(fill);
+    all.submit(gang(1, 8));
+    all.run(SECOND.times(605));
+    assert_eq!(all.asked(), [1]);
+    all.hosts[0].finish(1);
+    all.run(SECOND.times(2));
+    assert_eq!(all.home.loaned_to(JOB), Some("h0"));
+}
+
+#[test]
 fn a_host_that_does_not_keep_its_offer_is_passed_over() {
     let mut all = ManySites::at_prices(300, &[100, 200]);
     all.unwilling.push(0);

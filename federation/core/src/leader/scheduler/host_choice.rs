@@ -50,6 +50,7 @@ pub(super) struct Line {
     /// Since when nothing has kept the host from serving the job.
     due_since: Option<Instant>,
     has_offer: bool,
+    awaits_files: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -58,6 +59,16 @@ struct PassedOverHost {
     class: GpuClass,
     times: u32,
     until: Instant,
+    /// False if the host was merely full.
+    ignores_offers: bool,
+}
+
+/// The state of a job's files at a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FileState {
+    Arrived,
+    InTransit,
+    Refused,
 }
 
 /// One revision of all choices.
@@ -104,24 +115,31 @@ impl HostChoices {
 }
 
 impl HostChoice {
-    fn passed_over_until(&self, host: &SiteCandidate) -> Option<Instant> {
-        let mut all = self.passed_over.iter();
-        all.find(|it| it.site == host.site && it.class == host.class).map(|it| it.until)
+    fn passed_over(&self, host: &SiteCandidate) -> Option<&PassedOverHost> {
+        self.passed_over.iter().find(|it| it.site == host.site && it.class == host.class)
     }
 
-    fn pass_over(&mut self, now: Instant, Line { site, class, .. }: Line) {
+    fn pass_over(&mut self, now: Instant, Line { site, class, .. }: Line, ignores_offers: bool) {
         let known = self.passed_over.iter().position(|it| it.site == site && it.class == class);
-        let times = known.map_or(0, |position| self.passed_over.remove(position).times);
+        let known = known.map(|position| self.passed_over.remove(position));
+        let times = known.filter(|it| it.ignores_offers == ignores_offers).map_or(0, |it| it.times);
         let until = now.after(PASSED_OVER.pause(times));
         let times = times.saturating_add(1);
-        self.passed_over.push(PassedOverHost { site, class, times, until });
+        self.passed_over.push(PassedOverHost { site, class, times, until, ignores_offers });
     }
 }
 
 impl Line {
     fn new(host: &SiteCandidate, now: Instant, has_offer: bool) -> Self {
         let site = host.site.clone();
-        Self { site, class: host.class.clone(), since: now, due_since: None, has_offer }
+        Self {
+            site,
+            class: host.class.clone(),
+            since: now,
+            due_since: None,
+            has_offer,
+            awaits_files: false,
+        }
     }
 
     fn is_at(&self, host: &SiteCandidate) -> bool {
@@ -135,31 +153,34 @@ impl<'a> Round<'a> {
         let now = self.clock.now;
         let Some(mut line) = choice.line.take() else { return };
         let Some(host) = waiting.hosts().find(|host| line.is_at(host)) else { return };
-        line.has_offer = self.is_open(job, choice, host) && self.take_offer(waiting, host);
-        line.due_since = self.is_due(job, &line, host).then(|| line.due_since.unwrap_or(now));
+        let files = self.files_at(job, host);
+        line.has_offer = self.trusts_offer(job, choice, host) && self.take_offer(waiting, host);
+        line.awaits_files = files == FileState::InTransit;
+        let is_empty = host.offered == GpuCount::ZERO && !line.awaits_files;
+        let owes_start = files == FileState::Refused || (line.has_offer && !line.awaits_files);
+        let is_due = owes_start || (is_empty && host.may_request_nodes);
+        line.due_since = is_due.then(|| line.due_since.unwrap_or(now));
         let idle = self.state.terms().grant_idle;
         let term = if line.has_offer { idle.min(OFFER_KEPT_WITHIN) } else { idle };
         let is_overdue = line.due_since.is_some_and(|since| now.since(since) >= term);
-        let is_empty = host.offered == GpuCount::ZERO && now.since(line.since) >= EMPTY_LINE_MAX;
-        if is_overdue || is_empty {
-            return choice.pass_over(now, line);
+        if is_overdue || (is_empty && now.since(line.since) >= EMPTY_LINE_MAX) {
+            return choice.pass_over(now, line, owes_start);
         }
         choice.line = Some(line);
     }
 
-    /// True if the host should serve the job now, or cannot get its files.
-    fn is_due(&self, job: &Job, line: &Line, host: &SiteCandidate) -> bool {
+    fn files_at(&self, job: &Job, host: &SiteCandidate) -> FileState {
         let files = start_files(self.state, job);
-        match files.filter(|files| !self.files.are_staged(files, &host.site)) {
-            Some(files) => {
-                self.files.obstacle(&files, &host.site).is_some()
-                    || self.files.exceeded_limit(&files, &host.site).is_some()
-            }
-            None => line.has_offer || host.may_request_nodes,
-        }
+        let Some(files) = files.filter(|files| !self.files.are_staged(files, &host.site)) else {
+            return FileState::Arrived;
+        };
+        let is_refused = self.files.obstacle(&files, &host.site).is_some()
+            || self.files.exceeded_limit(&files, &host.site).is_some();
+        if is_refused { FileState::Refused } else { FileState::InTransit }
     }
 
-    /// None if the job stays where it is.
+    /// None if the job stays where it is. It does while its files travel, because offers may change
+    /// faster than any transfer ends.
     fn better_line(
         &mut self,
         job: &Job,
@@ -167,36 +188,35 @@ impl<'a> Round<'a> {
         choice: &HostChoice,
     ) -> Option<Line> {
         let now = self.clock.now;
-        if choice.line.as_ref().is_some_and(|line| line.has_offer) {
+        let line = choice.line.as_ref();
+        if line.is_some_and(|line| line.has_offer || line.awaits_files) {
             return None;
         }
-        for host in waiting.hosts() {
-            if host.has_room && self.is_open(job, choice, host) && self.take_offer(waiting, host) {
+        for host in waiting.hosts().filter(|host| host.has_room) {
+            if self.trusts_offer(job, choice, host) && self.take_offer(waiting, host) {
                 return Some(Line::new(host, now, true));
             }
         }
-        let current =
-            choice.line.as_ref().and_then(|it| waiting.hosts().find(|host| it.is_at(host)));
+        let current = line.and_then(|line| waiting.hosts().find(|host| line.is_at(host)));
         if current.is_some_and(|host| host.may_request_nodes || host.offered > GpuCount::ZERO) {
             return None;
         }
         // An engine offers nothing, but may get nodes at once.
-        let mut open = waiting.hosts().filter(|host| self.is_open(job, choice, host));
-        if let Some(host) = open.clone().find(|host| host.may_request_nodes) {
-            return Some(Line::new(host, now, false));
-        }
-        if current.is_some() {
+        let mut with_engines = waiting.hosts().filter(|host| host.may_request_nodes);
+        let untried =
+            with_engines.find(|host| choice.passed_over(host).is_none_or(|it| it.until <= now));
+        if untried.is_none() && current.is_some() {
             return None;
         }
-        let host = open
-            .next()
-            .or_else(|| waiting.hosts().min_by_key(|it| choice.passed_over_until(it)))?;
-        Some(Line::new(host, now, false))
+        let next = untried.or_else(|| {
+            waiting.hosts().min_by_key(|host| choice.passed_over(host).map(|it| it.until))
+        });
+        next.map(|host| Line::new(host, now, false))
     }
 
-    /// False while the host is passed over, or has just refused the job.
-    fn is_open(&self, job: &Job, choice: &HostChoice, host: &SiteCandidate) -> bool {
-        choice.passed_over_until(host).is_none_or(|until| until <= self.clock.now)
+    /// False for a while after the host has broken an offer, or has refused the job.
+    fn trusts_offer(&self, job: &Job, choice: &HostChoice, host: &SiteCandidate) -> bool {
+        choice.passed_over(host).is_none_or(|it| !it.ignores_offers || it.until <= self.clock.now)
             && job.avoids(&host.site, self.clock.at) == Millis::ZERO
     }
 
