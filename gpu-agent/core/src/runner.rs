@@ -172,6 +172,8 @@ struct PendingReport {
     at: Instant,
     /// The attempts that it listed as ended.
     ended: BTreeSet<LeaseId>,
+    /// The attempts that answers to later reports have begun.
+    begun_later: BTreeSet<LeaseId>,
 }
 
 /// The attempts and the reports of one incarnation.
@@ -465,7 +467,10 @@ impl Runner {
     pub fn ask(&mut self, now: Instant) -> NodeReport {
         self.last_question = HeartbeatSeq(self.last_question.0 + 1);
         let ended = self.ended().filter(|lease| !self.gpu_faults.withholds(*lease)).collect();
-        self.asked.insert(self.last_question, PendingReport { at: now, ended });
+        self.asked.insert(
+            self.last_question,
+            PendingReport { at: now, ended, begun_later: BTreeSet::new() },
+        );
         while self.asked.len() > ASKED_MAX {
             self.asked.pop_first();
         }
@@ -639,6 +644,11 @@ impl Runner {
         for order in orders.leases {
             named.insert(order.lease);
             self.health_check.handle_order(order.lease);
+            if !self.attempts.contains_key(&order.lease) {
+                for (_, earlier) in self.asked.range_mut(..orders.question) {
+                    earlier.begun_later.insert(order.lease);
+                }
+            }
             self.obey(now, at, &asked, covered_until, order);
         }
         self.revoke_unnamed(&named, &asked);
@@ -696,7 +706,9 @@ impl Runner {
             }
             self.actions.push_back(Action::Image { lease, order });
         }
-        if order.want == DesiredState::Stop {
+        // The leader may have concluded from the outdated report that the attempt cannot start. The
+        // next answer repeats any other stop.
+        if order.want == DesiredState::Stop && !asked.begun_later.contains(&lease) {
             self.stop(lease);
         }
     }

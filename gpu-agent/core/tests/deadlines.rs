@@ -2,7 +2,7 @@
 //! reports omit.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use gpu_agent_core::{AdoptedAttempt, Runner};
+use gpu_agent_core::{Action, AdoptedAttempt, Runner};
 use specs::codec::{Blob, OrDefault};
 use specs::gpu::{
     BurnInEnd, BurnInResult, BurnInTier, GpuHealth, GpuReport, GpuState, InventorySource,
@@ -199,6 +199,25 @@ fn an_order_for_a_gpu_that_is_out_of_service_is_refused() {
         agent.handle_orders(now, Timestamp(now.0), orders);
         let outcome = agent.ask(now).attempts.pop().unwrap().outcome;
         assert_eq!(outcome.map(|it| it.ending), Some(Ending::Refused), "{state}");
+    }
+}
+
+#[test]
+fn the_answer_to_an_overtaken_report_stops_no_attempt_that_began_later() {
+    let mut agent = agent();
+    let now = Instant(SECOND);
+    let lease = LeaseId(8);
+    let validity = LeaseValidity { kind: ValidityKind::NodeLease, remaining: Millis::ZERO };
+    let overtaken = agent.ask(now);
+    let mut start = orders_for(agent.ask(now), 300, &validity);
+    start.leases.push(LeaseOrder { lease, launch: Some(launch()), ..start.leases[0].clone() });
+    agent.handle_orders(now, Timestamp(now.0), start);
+    for (report, is_stopped) in [(overtaken, false), (agent.ask(now), true)] {
+        let mut stop = orders_for(report, 300, &validity);
+        stop.leases.push(LeaseOrder { lease, want: DesiredState::Stop, ..stop.leases[0].clone() });
+        agent.handle_orders(now, Timestamp(now.0), stop);
+        let actions = Vec::from_iter(std::iter::from_fn(|| agent.poll_action()));
+        assert_eq!(actions.contains(&Action::Stop { lease }), is_stopped);
     }
 }
 
