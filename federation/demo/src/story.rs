@@ -137,7 +137,7 @@ async fn start_sites(narrator: &Narrator<'_>, sites: &mut Vec<Site>) -> Outcome<
     ));
     show_command(&format!("federation init --site {} …", HOME.name));
     show_command("federation serve … &");
-    let enroll = format!("federation node enroll {}", HOME.node(1));
+    let enroll = format!("federation node add {}", HOME.node(1));
     show_command(&format!("{enroll} | gpu-agent run --token-file - … &"));
     sites::start(narrator.workspace, sites, [HOME, HOST]).await
 }

@@ -473,6 +473,7 @@ mod tests {
             reservations: vec![],
             behind: vec![],
             differs: Vec::new(),
+            job_number: 0,
             sharing_jobs: Vec::new(),
         };
         SeenGpu { site, view }
@@ -493,6 +494,8 @@ mod tests {
         JobView {
             id: job.id,
             gaps: Vec::new(),
+            number: 0,
+            mentioned: Vec::new(),
             nodes: (0..spec.nodes).map(node).collect(),
             spec: spec.into(),
             array_index: 0,

@@ -18,11 +18,11 @@ const CHECK_INTERVAL: Millis = Millis(2_000);
 /// Commands that run once. The service takes one GPU of each node at home, so the last job, which
 /// needs a whole node there, waits.
 const SET_UP: &[&str] = &[
-    "quota set acme --max 8 --guaranteed 2 --storage 1Gi",
-    "quota set acme/speech --max 4",
-    "quota set acme/vision --max 4",
-    "quota set uni --max 3",
-    "quota set robotics --max 4",
+    "account set acme --max 8 --guaranteed 2 --storage 1Gi",
+    "account set acme/speech --max 4",
+    "account set acme/vision --max 4",
+    "account set uni --max 3",
+    "account set robotics --max 4",
     "job run --name fleet-api --account robotics --class service --nodes 2 --gpus-per-node 1 \
      --no-spill --upload workload -- sh workload.sh serve",
     "job run --name llama --account acme --gpus-per-node 2 --no-spill --upload workload \

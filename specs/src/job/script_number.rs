@@ -1,4 +1,4 @@
-//! The numbers by which Slurm's commands name batch scripts: `100000031` and `100000031_7`.
+//! The numbers of jobs, written as Slurm's commands write them: `100000031` and `100000031_7`.
 
 use core::fmt;
 

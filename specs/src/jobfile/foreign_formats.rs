@@ -49,6 +49,12 @@ const INTERPRETERS: &[(&str, &str)] = &[
     (".js", "node"),
 ];
 
+/// The program that runs a file, according to the ending of its name.
+#[must_use]
+pub fn interpreter_of(file_name: &str) -> Option<&'static str> {
+    INTERPRETERS.iter().find(|(ending, _)| file_name.ends_with(ending)).map(|(_, name)| *name)
+}
+
 /// The kind of batch script that `line` is a directive of, such as "a Slurm batch script".
 #[must_use]
 pub fn batch_directive(line: &str) -> Option<&'static str> {
@@ -103,8 +109,7 @@ pub(super) fn program(text: &str, file_name: &str) -> Option<JobFileError> {
     let is_python = text.lines().any(|line| {
         line.starts_with("import ") || (line.starts_with("from ") && line.contains(" import "))
     });
-    let by_name = INTERPRETERS.iter().find(|(ending, _)| file_name.ends_with(ending));
-    let interpreter = by_name.map(|(_, name)| *name).or(is_python.then_some("python3"))?;
+    let interpreter = interpreter_of(file_name).or(is_python.then_some("python3"))?;
     let hint = format!(
         "to submit it as a script, begin it with the line `#!/usr/bin/env {interpreter}`; or write a job file with \
          `spec.run.command: [{interpreter}, PATH]`"

@@ -58,7 +58,7 @@ pub use convert::{API_VERSION, KIND};
 pub use error::{JobFileError, Path, Place, Step};
 pub use expose::RawExpose;
 #[cfg(feature = "files")]
-pub use foreign_formats::batch_directive;
+pub use foreign_formats::{batch_directive, interpreter_of};
 pub use kubernetes_quantity::{
     in_thousandths as kubernetes_thousandths, in_units as kubernetes_quantity,
 };

@@ -87,6 +87,8 @@ crate::message! {
         2 => problem: String,
         /// How long its tasks have made no progress; zero if unknown.
         3 => silence: Millis,
+        /// What its tasks wait for before they start, such as the setup step; usually empty.
+        2000 => preparation: String,
     }
 
     /// Why an attempt failed.
@@ -121,6 +123,7 @@ impl AttemptCondition {
             silent_nodes: self.silent_nodes.iter().take(SILENT_NODES_MAX).cloned().collect(),
             problem: truncate_description(&self.problem),
             silence: self.silence,
+            preparation: truncate_description(&self.preparation),
         }
     }
 }

@@ -44,7 +44,7 @@ impl Method {
     #[must_use]
     pub fn refusal(self, caller: &str) -> Fault {
         let advice = if self == Self::UserToken {
-            "for a token of your own, run `federation token create`"
+            "for a token of your own, run `federation token add`"
         } else {
             "see `federation user whoami`"
         };

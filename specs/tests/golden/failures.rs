@@ -37,6 +37,7 @@ pub(crate) fn condition() -> AttemptCondition {
         silent_nodes: vec![silent_node()],
         problem: "Xid 79".into(),
         silence: Millis(5_000),
+        preparation: "runs its setup step on g1".into(),
     }
 }
 

@@ -556,9 +556,15 @@ pub(crate) fn attempt_view() -> client::AttemptView {
     }
 }
 
+fn mentioned_job() -> client::MentionedJob {
+    client::MentionedJob { id: JobId(77), number: 100_000_030 }
+}
+
 pub(crate) fn job_view() -> client::JobView {
     client::JobView {
         gaps: vec![files::file_gap()],
+        number: 100_000_031,
+        mentioned: vec![mentioned_job()],
         id: job(),
         spec: spec(),
         array_index: 2,
@@ -662,6 +668,7 @@ pub(crate) fn client_jobs() -> Vec<Sample> {
         }),
         sample(&attempt_view()),
         sample(&job_view()),
+        sample(&mentioned_job()),
         sample(&site_why()),
         sample(&client::JobWhy {
             job: job_view(),
@@ -761,6 +768,7 @@ pub(crate) fn gpu_view() -> client::GpuView {
         reservations: vec![reservation_name()],
         behind: vec![measures::behind()],
         differs: vec![measures::differs()],
+        job_number: 100_000_031,
         sharing_jobs: vec![JobId(7)],
     }
 }

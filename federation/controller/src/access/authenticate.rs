@@ -74,7 +74,7 @@ pub(crate) fn principal(
 pub(crate) fn invalid_token() -> Fault {
     Fault::new(FaultCode::TokenInvalid, "the token is not valid: it is unknown, or was revoked")
         .with_hint(
-            "ask an admin for another, or run `federation token create` where you are logged in; a \
+            "ask an admin for another, or run `federation token add` where you are logged in; a \
              rotation of the site's key also ends unused login tokens",
         )
 }

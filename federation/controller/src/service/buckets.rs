@@ -37,7 +37,7 @@ pub(crate) async fn remove_endpoint(
             FaultCode::NotFound,
             format!("there is no endpoint {}", remove.name),
         )
-        .with_hint("see `federation store endpoint ls`"));
+        .with_hint("see `federation store s3 ls`"));
     };
     audited::propose(shared, request, Command::RemoveEndpoint(remove)).await?;
     Ok(endpoint)

@@ -175,7 +175,8 @@ pub(super) fn check_account(
     if is_known {
         return Ok(());
     }
-    let hint = format!("see `federation quota ls`; `federation quota set {account} …` creates it");
+    let hint =
+        format!("see `federation account ls`; `federation account set {account} …` creates it");
     Err(Fault::new(FaultCode::NotFound, format!("there is no account {account}")).with_hint(hint))
 }
 

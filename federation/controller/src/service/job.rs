@@ -359,15 +359,15 @@ pub(crate) async fn why_not(
         }
     }
     let principal = request.principal()?;
-    Redaction::new(&state, principal).why(&mut sites, &mut queue);
+    let redaction = Redaction::new(&state, principal);
+    redaction.why(&mut sites, &mut queue);
+    let mut view = found_view(shared, principal, &state, found, job.spec());
+    let of_sites = sites.iter().flat_map(|why| [&why.constraint, &why.change]);
+    let texts = of_sites.chain(queue.iter().flat_map(|why| [&why.constraint, &why.change]));
+    view.mentioned.extend(texts.flat_map(|text| redaction.mentioned(text)));
     let mut failure = last_failure(job);
     if let Some(failure) = &mut failure {
         failure.stderr = logs::error_tail(shared, request, job, failure).await.unwrap_or_default();
     }
-    Ok(JobWhy {
-        job: found_view(shared, principal, &state, found, job.spec()),
-        sites,
-        queue,
-        failure,
-    })
+    Ok(JobWhy { job: view, sites, queue, failure })
 }

@@ -4,8 +4,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use federation_core::{
-    Job, Outlines, Principal, Redaction, State, check_filter, job_view_of, lasting_obstacle,
-    matches,
+    Job, Outlines, Principal, Redaction, State, check_filter, job_reason, job_view_of, matches,
 };
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
@@ -49,14 +48,18 @@ pub(crate) fn view(
     job: &Job,
     spec: Arc<JobSpec>,
 ) -> JobView {
-    let mut view = shared.with_view(|leader| job_view_of(state, job, spec, leader));
-    if job.is_queued()
-        && let Ok(Some(reason)) = shared.with_leader(|it, _| lasting_obstacle(state, it, job))
+    let mut view = shared.with_view(|leader| job_view_of(state, job, spec.clone(), leader));
+    if !job.has_ended()
+        && let Ok(reason) = shared.with_leader(|leader, now| {
+            job_reason(state, leader, now, job, &spec, view.reason.clone())
+        })
     {
-        view.reason = reason.into();
+        view.reason = reason;
     }
     let url = super::exposed::url_of(shared, principal, job).unwrap_or_default();
-    Redaction::new(state, principal).job(JobView { url, ..view })
+    let redaction = Redaction::new(state, principal);
+    let view = redaction.job(JobView { url, ..view });
+    JobView { mentioned: redaction.mentioned(&view.reason).collect(), ..view }
 }
 
 /// A job in a listing.

@@ -1,6 +1,6 @@
 //! Finds the jobs that a text names, in the state and in the archive.
 //!
-//! A complete id and the number of a batch script have precedence. A text that is both a name and a
+//! A complete id and a job's number have precedence. A text that is both a name and a
 //! prefix of another id is an error. The state is searched before the archive. A name refers to the
 //! user's own jobs first.
 //!

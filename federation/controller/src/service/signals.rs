@@ -55,7 +55,7 @@ pub(crate) async fn remove_data(
     RemoveDataSetRequest { name }: RemoveDataSetRequest,
 ) -> Result<Empty, Fault> {
     let message = format!("there is no data set {name}");
-    let hint = "see `federation site data ls`";
+    let hint = "see `federation site residency ls`";
     let none = Fault::new(FaultCode::NotFound, message).with_hint(hint);
     check(shared).await?;
     match audited::propose(shared, request, Command::RemoveDataSet(RemoveDataSet { name })).await? {

@@ -21,6 +21,7 @@ use specs::id::{JobId, RequestId, Revision};
 use specs::job::JobSpec;
 use specs::job::dependency::Condition;
 use specs::job::versioned::{FieldKind, VERSIONED_FIELDS};
+use specs::jobfile::closest;
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
@@ -244,7 +245,6 @@ async fn admit(
         };
     }
     let at = shared.env.clock.wall();
-    let has_scripts = submits.iter().any(|it| it.spec.script.is_some());
     let has_exposed = submits.iter().any(|it| it.spec.expose.is_some());
     let mut commands = Vec::with_capacity(submits.len());
     let mut checked = Vec::with_capacity(submits.len());
@@ -271,11 +271,13 @@ async fn admit(
         Ok(JobSubmitted { remark: cost.warning, highest_cost: cost.highest, ..submitted })
     });
     let mut outcomes: Vec<SubmitOutcome> = outcomes.collect();
-    if has_scripts {
-        for submitted in outcomes.iter_mut().flatten() {
-            submitted.script_number =
-                Box::pin(script_number(shared, &submitted.jobs)).await.unwrap_or_default();
-        }
+    let state = shared.group.state();
+    for submitted in outcomes.iter_mut().flatten() {
+        let number = match submitted.jobs.iter().find_map(|id| state.jobs.get(id)) {
+            Some(job) => job.array_number(),
+            None => Box::pin(archived_number(shared, &submitted.jobs)).await,
+        };
+        submitted.script_number = number.unwrap_or_default();
     }
     if has_exposed {
         for submitted in outcomes.iter_mut().flatten() {
@@ -295,13 +297,9 @@ fn reads_earlier_commands(spec: &JobSpec) -> bool {
     !spec.after.all.is_empty() || spec.files.is_some() || has_secrets
 }
 
-/// The number that the admission has assigned. The jobs of a repeated request may be archived by now.
-async fn script_number(shared: &Shared, jobs: &[JobId]) -> Option<u64> {
-    let state = shared.group.state();
-    if let Some(job) = jobs.iter().find_map(|id| state.jobs.get(id)) {
-        return Some(job.spec.script()?.first_number);
-    }
-    shared.group.archived_job(*jobs.first()?).await.ok()??.script_number()
+/// The jobs of a repeated request may be archived by now.
+async fn archived_number(shared: &Shared, jobs: &[JobId]) -> Option<u64> {
+    shared.group.archived_job(*jobs.first()?).await.ok()??.array_number()
 }
 
 /// Checks one submission, and builds its command.
@@ -563,11 +561,26 @@ pub(super) fn placeable(shared: &Shared, state: &State, spec: &JobSpec) -> Resul
     });
     let of_shape = preview_shape(shared, state, spec);
     let hint = match nearest {
+        _ if let Some(hint) = missing_place(state, spec) => hint,
         _ if !of_shape.is_empty() => of_shape,
         Some(why) => format!("what would help: {}; see `federation capacity`", why.change),
         None => "see `federation capacity` for what each site has".to_owned(),
     };
     Err(Fault::new(FaultCode::Unplaceable, message).with_hint(hint))
+}
+
+/// The hint for a job that names an unknown site, or whose site has nowhere to run anything.
+fn missing_place(state: &State, spec: &JobSpec) -> Option<String> {
+    let known: Vec<&str> =
+        state.own().into_iter().chain(state.peers.keys()).map(|it| it.as_str()).collect();
+    if let Some(unknown) = spec.placement.sites.iter().find(|it| !known.contains(&it.as_str())) {
+        return Some(match closest(unknown.as_str(), known.iter().copied()) {
+            Some(close) => format!("there is no site `{unknown}`; did you mean `{close}`?"),
+            None => format!("there is no site `{unknown}`; see `federation site ls`"),
+        });
+    }
+    (state.nodes.is_empty() && state.peers.is_empty())
+        .then(|| "this site has no node; add one with `federation node add`".to_owned())
 }
 
 /// True for a batch script that stays at home, and that a peer could run.

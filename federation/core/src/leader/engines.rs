@@ -217,7 +217,7 @@ pub(crate) fn check_report(state: &State, node: &Node, report: &NodeReport) -> R
         let (message, hint) = if node.is_engine {
             (format!("{name} is enrolled as an engine"), "start it with `gpu-agent engine`")
         } else {
-            let hint = "remove the node, and create a token with `federation node enroll --engine`";
+            let hint = "remove the node, and create a token with `federation node add --engine`";
             (format!("{name} is not enrolled as an engine"), hint)
         };
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));

@@ -26,6 +26,7 @@ use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};
 use super::metering::provisional::ProvisionalUsage;
 use super::peers::hosts::TrackedHost;
 use super::placement::capacity::Capacity;
+use super::placement::capacity_index::Shortage;
 use super::placement::dry_run::DryRun;
 use super::placement::feasibility::UnmetRule;
 use super::placement::shapes::ShapeOption;
@@ -369,6 +370,17 @@ impl Leader {
     pub(crate) fn needs_busy_gpus(&mut self, state: &State, spec: &JobSpec) -> bool {
         let capacity = self.indexes.capacity_for(state, spec);
         capacity.could_hold(spec) && !capacity.could_hold_beside_idle_gpus(spec)
+    }
+
+    /// What the job lacks on this site's nodes, in the shape that comes closest.
+    pub(crate) fn shortage(&mut self, state: &State, spec: &JobSpec) -> Option<Shortage> {
+        let capacity = self.indexes.capacity_for(state, spec);
+        let mut nearest = capacity.shortage(spec)?;
+        let sizes = if spec.has_variable_shape() { capacity.node_sizes() } else { Vec::new() };
+        for shape in federation_state::rules::shapes::on_sizes(spec, &sizes) {
+            nearest = nearest.max(capacity.shortage(&spec.with_shape(shape))?);
+        }
+        Some(nearest)
     }
 
     /// The rule that excludes the job from this site's nodes even if all were usable and empty.

@@ -3,7 +3,6 @@
 pub(super) mod job_query;
 pub(super) mod listing;
 
-use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -13,7 +12,6 @@ use federation_state::apply::address::own_addresses;
 use federation_state::apply::breaker::{limits, spared};
 use federation_state::apply::burn_in::permitted;
 use federation_state::rules::health::asks_for_proofs;
-use federation_state::rules::node_quota::binding_limit;
 use federation_state::rules::{self, peer_proofs, resources};
 use federation_state::state::index::DrawKey;
 use federation_state::state::{
@@ -24,7 +22,7 @@ use specs::codec::Message;
 use specs::gpu::{GpuState, HealthProof, SignedProof};
 use specs::id::{DataName, GrantId, Incarnation, ReservationName, SiteId};
 use specs::job::{FEATURE_PREFIX, FEATURE_VALUE, JobSpec};
-use specs::released::reason::{REFUSED, STOPPED, shown};
+use specs::released::reason::shown;
 use specs::signals::DataSet;
 use specs::site::PeeringStage;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
@@ -36,6 +34,7 @@ use specs::wire::client::{
 use specs::wire::listing::JobStatus;
 use specs::wire::peer::{ClassCapacity, GuestPhase};
 
+use super::endings::in_words;
 use super::why::node_shortage::out_of_service;
 use super::{elastic, next_step};
 use crate::leader::Leader;
@@ -85,28 +84,6 @@ fn is_pulling(state: &State, job: &Job) -> bool {
     }
 }
 
-pub(super) fn in_words(outcome: &Outcome) -> String {
-    let ending: Cow<'_, str> = match outcome.ending {
-        Ending::Exited if outcome.signal != 0 => {
-            alloc::format!("ended by signal {}", outcome.signal).into()
-        }
-        Ending::Exited => alloc::format!("exited with {}", outcome.exit_code).into(),
-        Ending::Stopped if outcome.is_own() => "timeout".into(),
-        Ending::Stopped if is_unstartable(outcome) => return outcome.detail.clone(),
-        Ending::Stopped => STOPPED.into(),
-        Ending::Fenced => "fenced".into(),
-        Ending::Refused => REFUSED.into(),
-        Ending::Lost => "lost".into(),
-    };
-    let separator = if outcome.detail.is_empty() { "" } else { ": " };
-    [&*ending, shown(&outcome.detail)].join(separator)
-}
-
-/// True if the home ended a queued job that could never have started.
-fn is_unstartable(outcome: &Outcome) -> bool {
-    matches!(outcome.cause(), Some(Cause::Dependency | Cause::Reservation))
-}
-
 fn cause_number(outcome: &Outcome) -> u32 {
     outcome.cause().map_or(0, Cause::number)
 }
@@ -149,98 +126,6 @@ fn attempt_views(job: &Job) -> Vec<AttemptView> {
         }
     }
     views
-}
-
-/// The reason why a job that never ran waits.
-fn waits_for(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
-    let due = spec.due(job.submitted_at);
-    let late = if due.is_some_and(|due| at > due) { "; its deadline has passed" } else { "" };
-    if let Some(reason) = super::dependency::reason(state, job) {
-        return alloc::format!("{reason}{late}");
-    }
-    if state.bucket_tasks_of(job.order, None).any(|(_, import)| import.state.is_open()) {
-        return alloc::format!("waits for an import from a bucket{late}");
-    }
-    match binding_limit(state, job, spec) {
-        None if let Some(name) = &spec.reservation => {
-            alloc::format!("waits for reservation {name}{late}")
-        }
-        None if state.recovering.is_some() => {
-            alloc::format!("waits for the site to recover from a restore{late}")
-        }
-        None => alloc::format!("waits for capacity{late}"),
-        Some(bound) => alloc::format!("waits for quota: {bound}{late}"),
-    }
-}
-
-/// `at` is zero if the time is unknown.
-fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
-    let last = job.attempts.last();
-    let preempted = last.and_then(|it| it.preempted.as_ref()).map(|it| it.by);
-    let is_over_budget = last.is_some_and(|it| it.is_over_budget);
-    let yielded =
-        last.and_then(|it| super::yielding::in_words(it).or_else(|| elastic::growth_text(it)));
-    match &job.phase {
-        JobPhase::Queued(_) if job.is_held() => "is held".into(),
-        JobPhase::Queued(_) if job.start_wait.is_some() => "waits for its start time".into(),
-        JobPhase::Queued(_) if is_over_budget => waits_for(state, job, spec, at),
-        JobPhase::Leased(_) | JobPhase::Loaned(_) if is_over_budget && !job.cancel => {
-            "is being stopped, because its budget was spent".into()
-        }
-        JobPhase::Queued(_) if let Some(yielded) = yielded => {
-            alloc::format!("requeued; the last attempt was {yielded}")
-        }
-        JobPhase::Leased(_) | JobPhase::Loaned(_) if let Some(yielded) = yielded => {
-            alloc::format!("is being {yielded}")
-        }
-        JobPhase::Leased(_) | JobPhase::Loaned(_)
-            if !job.cancel && last.is_some_and(|it| it.is_restarted || it.is_requeued) =>
-        {
-            "is being restarted".into()
-        }
-        JobPhase::Queued(_) => match (last.and_then(|it| it.outcome.as_ref()), preempted) {
-            (_, Some(by)) => alloc::format!("requeued; the last attempt was stopped for {by}"),
-            (Some(outcome), None) => {
-                alloc::format!("requeued; last attempt: {}", in_words(outcome))
-            }
-            (None, None) => waits_for(state, job, spec, at),
-        },
-        JobPhase::Loaned(loan) if state.peering(&loan.peer).stage == PeeringStage::Forced => {
-            alloc::format!("this site has left {} with --force", loan.peer)
-        }
-        JobPhase::Loaned(loan) => {
-            let silent = state.peers.get(&loan.peer).is_some_and(|peer| peer.suspicion.is_some());
-            if silent {
-                alloc::format!("{} is unreachable", loan.peer)
-            } else {
-                elastic::size_text(spec)
-            }
-        }
-        JobPhase::Ended(ended) if ended.outcome.cause().is_some_and(explains_exit) => {
-            in_words(&ended.outcome)
-        }
-        JobPhase::Ended(ended) if ended.outcome.lacks_output => {
-            "its output may be incomplete: a disk was full, or an output file could not be written"
-                .into()
-        }
-        JobPhase::Ended(ended) if ended.state == JobState::Finished => {
-            super::buckets::export_reason(state, job).into()
-        }
-        JobPhase::Ended(ended) => in_words(&ended.outcome),
-        JobPhase::Leased(leased) => {
-            if let Some(by) = preempted {
-                return alloc::format!("is being stopped for {by}");
-            }
-            let lease = state.leases.get(&leased.lease).filter(|lease| lease.stop.is_none());
-            let notice = lease.and_then(|lease| next_step::notice(state, lease, at));
-            notice.unwrap_or_else(|| elastic::size_text(spec))
-        }
-    }
-}
-
-/// True if an exit code alone would hide the cause.
-fn explains_exit(cause: Cause) -> bool {
-    cause.is_exceeded_limit() || matches!(cause, Cause::Gpu | Cause::Stalled | Cause::Setup)
 }
 
 /// How the job ended, or else its last attempt.
@@ -315,7 +200,7 @@ pub fn job_view_of(
             .unwrap_or_else(unnamed),
         host: last.map(|it| it.host.clone()),
         state: job_state(state, job),
-        reason: reason(state, job, &spec, at),
+        reason: super::reason::of_state(state, job, &spec, at),
         epoch: job.epoch,
         exit_code,
         signal,
@@ -335,6 +220,8 @@ pub fn job_view_of(
         further: 0,
         url: String::new(),
         gaps: super::files::gaps(state, job, leader),
+        number: job.array_number().unwrap_or_default(),
+        mentioned: Vec::new(),
         endpoint: endpoint(state, job),
         pull: is_pulling(state, job).then(|| {
             leader.and_then(|(leader, _)| leader.pull_progress(state, job)).unwrap_or_default()
@@ -496,6 +383,7 @@ fn gpu_view(
         withheld: gpu.withheld.clone(),
         job: lease.map(|lease| lease.job).or(sharing_jobs.first().copied()),
         sharing_jobs,
+        job_number: 0,
         granted_to: grant.map(|grant| grant.home.clone()),
         proof: proof.and_then(proof_view),
         wanted: gpu.burn_in_request.as_ref().map(|request| request.tier),

@@ -18,7 +18,8 @@ pub(crate) fn reason(state: &State, job: &Job) -> Option<String> {
     let mut awaited = state.awaited_by(job.order);
     let (first, _) = awaited.next()?;
     let others = if awaited.next().is_some() { " and others" } else { "" };
-    Some(alloc::format!("waits for the end of {}{others}", first.job))
+    let name = state.jobs.get(&first.job).map(|it| alloc::format!(" ({})", it.spec().name()));
+    Some(alloc::format!("waits for the end of {}{}{others}", first.job, name.unwrap_or_default()))
 }
 
 /// One line for each awaited job, and one for a hold or a start time.

@@ -29,7 +29,9 @@ pub fn rehearse_purge(state: &State, account: &AccountId) -> Result<AccountConte
     if let Reply::NoOp(_) = reply {
         let message = format!("there is no account {account}");
         // A similar name would be that of another tenant, so none is suggested.
-        return Err(Fault::new(FaultCode::NotFound, message).with_hint("see `federation quota ls`"));
+        return Err(
+            Fault::new(FaultCode::NotFound, message).with_hint("see `federation account ls`")
+        );
     }
     if let Some((user, _)) = users::of_account(&after, account).next() {
         let version = ClusterVersion::TENANTS;

@@ -24,18 +24,18 @@ pub fn no_quota(state: &State, account: &AccountId, class: Option<&GpuClass>) ->
     let is_known = state.quotas.contains(account);
     if !is_known && class.is_none() && state.recent.contains(account) {
         let hint = alloc::format!(
-            "it is listed for its recent usage; `federation quota rm {account} --purge` removes that"
+            "it is listed for its recent usage; `federation account rm {account} --purge` removes that"
         );
         return Fault::new(FaultCode::NotFound, message).with_hint(hint);
     }
     if !is_known && class.is_none() && state.identities.contains(account) {
         let hint = alloc::format!(
-            "it is listed for its Unix user id; `federation quota rm {account} --purge` removes that"
+            "it is listed for its Unix user id; `federation account rm {account} --purge` removes that"
         );
         return Fault::new(FaultCode::NotFound, message).with_hint(hint);
     }
     let meant = if is_known { String::new() } else { meant_account(state, account) };
-    let hint = alloc::format!("{meant}see `federation quota ls`");
+    let hint = alloc::format!("{meant}see `federation account ls`");
     Fault::new(FaultCode::NotFound, message).with_hint(hint)
 }
 

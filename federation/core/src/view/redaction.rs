@@ -13,7 +13,8 @@ use federation_state::state::{Job, State};
 use specs::id::{JobId, ReservationName};
 use specs::job::JobSpec;
 use specs::wire::client::{
-    GpuView, JobView, LoanView, NodeView, QueueWhy, QuotaView, ReservationView, SiteView, SiteWhy,
+    GpuView, JobView, LoanView, MentionedJob, NodeView, QueueWhy, QuotaView, ReservationView,
+    SiteView, SiteWhy,
 };
 
 use super::prices;
@@ -50,6 +51,14 @@ impl<'a> Redaction<'a> {
             attempt.preempted_by.take_if(|id| !self.sees_job(*id));
         }
         view
+    }
+
+    /// The numbers of the jobs whose ids are in a text that has been redacted.
+    pub fn mentioned(self, text: &str) -> impl Iterator<Item = MentionedJob> {
+        text.match_indices(JobId::PREFIX).filter_map(move |(start, _)| {
+            let id: JobId = text.get(start..start + JOB_ID_BYTES)?.parse().ok()?;
+            Some(MentionedJob { id, number: self.state.jobs.get(&id)?.number()? })
+        })
     }
 
     /// Redacts the dependencies in the spec of a job that another user has submitted.
@@ -96,6 +105,7 @@ impl<'a> Redaction<'a> {
     pub fn gpu(self, mut view: GpuView) -> GpuView {
         self.remove_hidden(&mut view.sharing_jobs);
         view.job = view.job.filter(|id| self.sees_job(*id)).or(view.sharing_jobs.first().copied());
+        view.job_number = view.job.and_then(|id| self.state.jobs.get(&id)?.number()).unwrap_or(0);
         view.reservations.retain(|name| self.sees_reservation(name));
         if !self.principal.sees_all_accounts {
             self.text(&mut view.why);

@@ -26,7 +26,8 @@ pub fn matches_script(
 ) -> bool {
     let ScriptQuery { names, users, states, .. } = query;
     let end = job.ended_at().filter(|_| state.pending_write_back(job.id).is_none());
-    end.is_none_or(|end| query.ended_since.is_some_and(|since| since <= end))
+    job.spec.has_script()
+        && end.is_none_or(|end| query.ended_since.is_some_and(|since| since <= end))
         && query.submitted_until.is_none_or(|until| job.submitted_at <= until)
         && (!query.is_own || principal.owns(job))
         && (users.is_empty()

@@ -64,8 +64,8 @@ pub fn check_data(
     let visible = all.filter(|name| principal.sees_data_set(state, name)).map(DataName::as_str);
     let message = alloc::format!("no site knows the data set {unknown}, nor where it may be used");
     let hint = alloc::format!(
-        "{}see `federation data ls` and `federation site data ls`; an operator adds data sets with \
-         `federation site data add`",
+        "{}see `federation data ls` and `federation site residency ls`; an operator adds data sets with \
+         `federation site residency add`",
         meant(unknown.as_str(), visible)
     );
     Err(Fault::new(FaultCode::NotFound, message).with_hint(hint))

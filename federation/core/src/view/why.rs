@@ -10,12 +10,14 @@ mod credentials;
 mod engines;
 pub(crate) mod failure;
 mod files;
+mod home_exclusion;
 mod home_site;
 mod images;
 mod lending;
 pub(crate) mod messages;
 pub(crate) mod node_shortage;
 pub(crate) mod node_sizes;
+pub(crate) mod obstacle;
 mod peer_capacity;
 mod peer_proofs;
 mod peer_sites;
@@ -29,8 +31,6 @@ mod silent_hosts;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use federation_state::rules::capacity::could_hold;
-use federation_state::rules::fits::class_will_do;
 use federation_state::rules::{price_limit, shapes};
 use federation_state::state::{Job, JobPhase, State};
 use specs::job::JobSpec;
@@ -40,6 +40,7 @@ use specs::wire::client::{ExpectedStart, SiteWhy};
 
 use crate::leader::Leader;
 use crate::leader::placement::plan::Decision;
+use home_exclusion::exclusion_at_home;
 use messages::Reason;
 use peer_sites::exclusion;
 use ranking::{Distance, SiteAnswer, ranked};
@@ -49,31 +50,6 @@ use ranking::{Distance, SiteAnswer, ranked};
 #[must_use]
 pub fn could_ever_run(state: &State, leader: &mut Leader, spec: &JobSpec) -> bool {
     never(state, leader, spec).is_empty()
-}
-
-/// The reason of a queued job in a list, if no amount of free capacity would let it start.
-#[must_use]
-pub fn lasting_obstacle(state: &State, leader: &mut Leader, job: &Job) -> Option<&'static str> {
-    let spec = &shapes::waiting_spec(job);
-    let mut is_too_dear = false;
-    for peer in state.peers.values().filter(|it| exclusion(state, leader, spec, it).is_none()) {
-        let capacity = leader.peer_capacity(&peer.site);
-        let shaped = node_sizes::shaped_for(capacity, spec);
-        let mut suitable = capacity.iter().filter(|it| could_hold(it, &shaped)).peekable();
-        suitable.peek()?;
-        if suitable
-            .any(|it| price_limit::exceeded(state, job, spec, &peer.site, &it.class).is_none())
-        {
-            return None;
-        }
-        is_too_dear = true;
-    }
-    exclusion_at_home(state, leader, spec, state.site.as_ref()?)?;
-    Some(if is_too_dear {
-        "waits for a peer within its highest price"
-    } else {
-        "no site can run it any more; see `federation job why`"
-    })
 }
 
 /// For each site, why it could not run the job even if it were empty. Returns nothing if some site
@@ -88,40 +64,6 @@ pub fn never(state: &State, leader: &mut Leader, spec: &JobSpec) -> Vec<SiteWhy>
     let Some(at_home) = exclusion_at_home(state, leader, spec, site) else { return Vec::new() };
     answers.insert(0, at_home);
     ranked(answers)
-}
-
-/// `spec` has the job's smallest size.
-fn exclusion_at_home(
-    state: &State,
-    leader: &mut Leader,
-    spec: &JobSpec,
-    site: &SiteSpec,
-) -> Option<SiteAnswer> {
-    if let Some(reason) = policy::forbids_site(state, spec, &site.site, site.country) {
-        return Some(SiteAnswer { why: reason.at(&site.site), distance: Distance::Policy });
-    }
-    let sizes = if spec.has_auto_nodes { leader.capacity(state).node_sizes() } else { Vec::new() };
-    for shape in shapes::on_sizes(spec, &sizes) {
-        never_at_home(state, leader, &spec.with_shape(shape))?;
-    }
-    let why = never_at_home(state, leader, spec)?.at(&site.site);
-    let suitable = leader.capacity(state).totals().filter(|(it, _)| class_will_do(spec, it));
-    let gpus = u32::try_from(suitable.map(|(_, gpus)| gpus).sum::<u64>()).unwrap_or(u32::MAX);
-    Some(SiteAnswer { why, distance: Distance::Hardware(Reverse(GpuCount(gpus))) })
-}
-
-fn never_at_home(state: &State, leader: &mut Leader, spec: &JobSpec) -> Option<Reason> {
-    if !federation_state::rules::engines::suitable(state, spec).is_empty() {
-        return None;
-    }
-    if let Some(reason) = engines::lacks_namespace(state, spec) {
-        return Some(reason);
-    }
-    let mut reason = node_shortage::never(state, spec, &leader.lack(state, spec)?);
-    images::name_nodes(state, leader, spec, &mut reason);
-    files::name_nodes(state, spec, &mut reason);
-    engines::add_mismatches(state, spec, &mut reason);
-    Some(reason)
 }
 
 /// For each site, why the job does not run there now. For a job that is already placed, lists only

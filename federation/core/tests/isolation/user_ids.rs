@@ -17,7 +17,7 @@ use super::*;
 
 const MINUTE: u64 = 60_000;
 
-/// The id that `quota ls` shows.
+/// The id that `account ls` shows.
 fn listed_uid(site: &Site, account: &str) -> u32 {
     let views = quota_views(&site.state, site.wall());
     views.iter().find(|view| view.account.as_str() == account).unwrap().pool_uid

@@ -31,7 +31,7 @@ fn limit_covers_subaccounts_in_the_planner_and_in_the_log() {
         reason.constraint,
         "quota: acme may hold 5 CPUs in jobs without GPUs and holds 4; the job asks 2"
     );
-    assert!(reason.change.starts_with("`federation quota set acme --cpus 6`, or 1 fewer"));
+    assert!(reason.change.starts_with("`federation account set acme --cpus 6`, or 1 fewer"));
     assert_eq!(quota_views(&site.state, site.wall())[0].used_cpu_milli, 4_000);
     site.finish(1);
     site.poll();

@@ -29,6 +29,7 @@ mod peer_proofs;
 mod preemption;
 mod proof_demands;
 mod quota;
+mod reasons;
 mod replanning;
 mod reservations;
 mod restarts;

@@ -244,7 +244,7 @@ fn jobs_of_a_removed_account_start_only_once_it_is_set_up_again() {
     let job = site.state.jobs.get(&JobId(1)).unwrap();
     let why = queue_why(&site.state, &site.leader, Timestamp(site.now), job);
     assert!(why[0].constraint.contains("left/team was removed"), "{why:?}");
-    assert!(why[0].change.contains("quota set left/team --weight 1"), "{why:?}");
+    assert!(why[0].change.contains("account set left/team --weight 1"), "{why:?}");
     site.set_quota("left/team", None, 0, 9);
     site.poll();
     assert_eq!(site.holding(0..5), [0, 1, 2, 3, 4]);

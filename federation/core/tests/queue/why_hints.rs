@@ -45,13 +45,13 @@ impl Site {
                     None => self.end_job(u128::from_str_radix(job, 16).unwrap()),
                 }
             }
-        } else if hint.starts_with("federation quota set") {
+        } else if hint.starts_with("federation account set") {
             let after = |flag: &str| {
                 let at = words.iter().position(|it| *it == flag)?;
                 Some(words[at + 1])
             };
             let number = |flag: &str| after(flag).map_or(0, |it| it.parse().unwrap());
-            self.set_quota(words[3], after("--class"), number("--guaranteed"), number("--max"));
+            self.set_quota(words[3], after("--model"), number("--guaranteed"), number("--max"));
         } else if hint.starts_with("federation node drain") {
             assert_eq!(words[4], "--undo");
             let drain = DrainNode { node: node(words[3]), drain: false, note: None };
@@ -130,7 +130,7 @@ fn quota_is_raised_at_every_account_that_binds() {
     site.set_quota("acme", None, 2, 4);
     let expected = (
         "quota: acme may hold 4 GPUs and holds 0; the job asks 8",
-        "`federation quota set acme --max 8 --guaranteed 2`, or a job of at most 4 GPUs",
+        "`federation account set acme --max 8 --guaranteed 2`, or a job of at most 4 GPUs",
     );
     site.waits_until(1, job("acme", 1, 8), expected);
     site.finish(1);
@@ -142,7 +142,7 @@ fn quota_is_raised_at_every_account_that_binds() {
         3,
         JobSpec { account: Some("acme/vision".parse().unwrap()), ..of("b200", 1, 2) },
     );
-    assert_eq!(reason.1, "`federation quota set acme --max 4`, or 1 GPU less in use by acme");
+    assert_eq!(reason.1, "`federation account set acme --max 4`, or 1 GPU less in use by acme");
     site.follow_hint(3, &reason.1);
     assert_eq!(site.holding([3]), [3]);
 }

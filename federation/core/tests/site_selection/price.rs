@@ -230,7 +230,7 @@ fn a_binding_quota_is_reported_for_every_site() {
             answer.constraint.starts_with("quota: acme may hold 12 GPUs and holds 8"),
             "{answer:?}"
         );
-        assert!(answer.change.contains("federation quota set acme --max 16"), "{answer:?}");
+        assert!(answer.change.contains("federation account set acme --max 16"), "{answer:?}");
     }
     let state = &all.berlin.state;
     let view = federation_core::job_view(state, state.jobs.get(&JobId(2)).unwrap(), None);

@@ -1,4 +1,4 @@
-//! What the archive's index knows of batch scripts, and the searches that it answers.
+//! What the archive's index knows of numbered jobs, and the searches that it answers.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,7 +11,7 @@ use specs::unit::Timestamp;
 /// The size of an encoded [`ScriptEntry`].
 pub(super) const SCRIPT_BYTES: u32 = 28;
 
-/// The archived batch scripts that match all that is given.
+/// The archived jobs with a number that match all that is given.
 #[derive(Debug, Clone, Default)]
 pub struct ScriptSearch {
     pub numbers: Option<NumberSet>,
@@ -35,7 +35,8 @@ pub struct FoundScripts {
     pub next: Option<u64>,
 }
 
-/// It is all zero for a job that is not a batch script.
+/// It is all zero for a job without a number. Only a batch script has an end and a name here, so
+/// that searches by time or name pass over other jobs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ScriptEntry {
     pub(super) number: u64,
@@ -79,13 +80,13 @@ impl ScriptSearch {
 
 impl ScriptEntry {
     pub(super) fn of(job: &Job) -> Self {
-        let Some(script) = job.spec.script() else { return Self::default() };
-        Self {
-            number: script.number(job.array_index),
-            array: script.first_number,
-            ended_at: job.ended_at().unwrap_or_default(),
-            name_hash: name_hash(&job.script_name().unwrap_or_default()),
-        }
+        let number = job.number().unwrap_or_default();
+        let array = job.array_number().unwrap_or_default();
+        let Some(name) = job.script_name() else {
+            return Self { number, array, ..Self::default() };
+        };
+        let ended_at = job.ended_at().unwrap_or_default();
+        Self { number, array, ended_at, name_hash: name_hash(&name) }
     }
 
     pub(super) fn put(&self, bytes: &mut impl BufMut) {

@@ -46,7 +46,7 @@ pub(crate) fn archive(state: &mut State, command: &ArchiveJobs) -> Reply {
         if let Some(key) = state.jobs.get(id).and_then(EndKey::of) {
             state.ended.remove(&key);
         }
-        if let Some(number) = state.jobs.get(id).and_then(Job::script_number) {
+        if let Some(number) = state.jobs.get(id).and_then(Job::number) {
             state.scripts.all.remove(&number);
         }
         if let Some(key) = state.jobs.get(id).and_then(ExposedKey::of) {

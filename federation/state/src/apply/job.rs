@@ -66,10 +66,11 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     }
     let user = UserId::new(&command.submitter).ok().and_then(|name| state.users.get(&name));
     let unix_name = user.and_then(|user| user.unix_name.clone()).map(Box::new);
-    let spec = script_number::assign(state, &command.spec.at_min_size(), command.jobs.len());
+    let script_number::Numbered { spec, first_number } =
+        script_number::assign(state, &command.spec.at_min_size(), command.jobs.len());
     for (array_index, &id) in (0..).zip(&command.jobs) {
         let new = Job::queued(id, spec.clone(), &command.submitter, command.at, state.revision);
-        let job = Job { array_index, unix_name: unix_name.clone(), ..new };
+        let job = Job { array_index, first_number, unix_name: unix_name.clone(), ..new };
         state.queue.insert(job.queue_key(), job.queue_entry());
         state.scripts.insert(&job);
         if let Some(key) = ExposedKey::of(&job) {

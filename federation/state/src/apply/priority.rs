@@ -14,7 +14,7 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetJobPriority)
     if let Some(fault) =
         jobs.find_map(|it| refuses_priority(state, &it.account(), command.priority))
     {
-        return Reply::Refused(fault.with_hint("see `federation quota show`"));
+        return Reply::Refused(fault.with_hint("see `federation account show`"));
     }
     // The elements of an array continue to share one spec.
     let mut last: Option<(PackedSpec, PackedSpec)> = None;

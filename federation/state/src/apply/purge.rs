@@ -112,14 +112,14 @@ fn check_unused(state: &State, account: &AccountId) -> Result<(), Fault> {
     let below = state.quotas.keys().find(|it| *it != account && it.is_within(account));
     if let Some(below) = below {
         let message = format!("the subaccount {below} has a quota");
-        let hint = format!("remove it first: `federation quota rm {below} --purge`");
+        let hint = format!("remove it first: `federation account rm {below} --purge`");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
     let reserved = state.reservations.iter().find(|(_, it)| it.account.is_within(account));
     if let Some((name, _)) = reserved {
         let message = format!("{account} has the reservation {name}");
         return Err(Fault::new(FaultCode::Conflict, message)
-            .with_hint(format!("delete it first: `federation reservation delete {name}`")));
+            .with_hint(format!("delete it first: `federation reservation rm {name}`")));
     }
     let mut open = state.jobs.values().filter(|job| !job.has_ended());
     if let Some(job) = open.find(|job| job.account().is_within(account)) {

@@ -125,7 +125,7 @@ pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateReserv
     }
     if !is_known(state, &command.account) {
         let message = alloc::format!("the account {} is not known here", command.account);
-        return refuse(FaultCode::NotFound, message, "see `federation quota ls`");
+        return refuse(FaultCode::NotFound, message, "see `federation account ls`");
     }
     if state.reservations.len() >= RESERVATIONS_MAX {
         let message = alloc::format!("a site has at most {RESERVATIONS_MAX} reservations");

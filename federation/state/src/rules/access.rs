@@ -190,7 +190,7 @@ impl Principal {
 
     fn unknown_account(&self, account: &AccountId) -> Fault {
         Fault::new(FaultCode::NotFound, format!("there is no account {account}"))
-            .with_hint("`federation user whoami` and `federation quota ls` list your accounts")
+            .with_hint("`federation user whoami` and `federation account ls` list your accounts")
     }
 }
 
@@ -231,7 +231,7 @@ pub fn principal_of(
         }
         if is_token && record.creator.is_some() {
             return Err(Fault::new(FaultCode::TokenExpired, "the token has expired")
-                .with_hint("create another, on the page or with `federation token create`"));
+                .with_hint("create another, on the page or with `federation token add`"));
         }
         let subject = if is_token { "the token".into() } else { format!("the user {name}") };
         return Err(Fault::new(FaultCode::TokenExpired, format!("{subject} has expired"))

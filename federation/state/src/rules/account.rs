@@ -56,6 +56,6 @@ pub fn check_not_revived(state: &State, accounts: &[AccountId]) -> Result<(), Fa
     let Some(revived) = revived else { return Ok(()) };
     let message =
         format!("{revived} was purged, and a restore has brought its jobs and files back");
-    let hint = format!("purge it again first: `federation quota rm {revived} --purge`");
+    let hint = format!("purge it again first: `federation account rm {revived} --purge`");
     Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
 }

@@ -90,7 +90,7 @@ pub fn check_push(state: &State, push: &DataPush, at: Timestamp) -> Result<(), F
         && !may_be_used(entry, &site.site, site.country)
     {
         return Err(forbids_home(name, &site.site, site.country)
-            .with_hint("an operator has set these rules; see `federation site data ls`"));
+            .with_hint("an operator has set these rules; see `federation site residency ls`"));
     }
     if state.stores.is_empty() {
         return Err(Fault::new(FaultCode::Conflict, "the site has no store for data sets")

@@ -187,7 +187,7 @@ pub fn check_cpu_quota(state: &State, spec: &JobSpec, submitter: &str) -> Result
         spec.name()
     );
     let hint = alloc::format!(
-        "ask for fewer CPUs, or have an operator run `federation quota set {above} --cpus {asked}`"
+        "ask for fewer CPUs, or have an operator run `federation account set {above} --cpus {asked}`"
     );
     Err(Fault::new(FaultCode::Unplaceable, message).with_hint(hint))
 }
@@ -430,7 +430,7 @@ pub(crate) fn refuses_priority(state: &State, account: &AccountId, priority: u32
         "jobs of the account {above} may have priorities up to {max}, and this one asks for {priority}"
     );
     let hint = alloc::format!(
-        "write `priority: {max}` or less, or leave it out; see `federation quota show {account}`"
+        "write `priority: {max}` or less, or leave it out; see `federation account show {account}`"
     );
     Some(Fault::new(FaultCode::Forbidden, message).with_hint(hint))
 }
@@ -470,7 +470,7 @@ pub(crate) fn refuses_unknown(
     }
     let message = alloc::format!("the account {account} is not known here, nor one above it");
     let hint = alloc::format!(
-        "{}see `federation quota ls`; an operator makes accounts with `federation quota set`",
+        "{}see `federation account ls`; an operator makes accounts with `federation account set`",
         meant_account(state, account)
     );
     Some(Fault::new(FaultCode::NotFound, message).with_hint(hint))

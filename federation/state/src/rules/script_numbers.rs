@@ -1,4 +1,4 @@
-//! Which jobs of the state the numbers of batch scripts name.
+//! Which jobs of the state a number names.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -16,8 +16,14 @@ impl NumberSet {
     }
 
     /// Adds the elements with these values of `SLURM_ARRAY_TASK_ID` in the array of `member`.
+    /// In another array than a script's, the indexes are positions.
     pub fn add_elements(&mut self, member: &Job, indexes: &[u32]) {
-        let Some(script) = member.spec.script() else { return };
+        let Some(script) = member.spec.script() else {
+            let length = member.spec().array;
+            let positions = indexes.iter().filter(|index| length > 1 && **index < length);
+            self.jobs.extend(positions.map(|index| member.first_number + u64::from(*index)));
+            return;
+        };
         let all = script.indexes();
         let positions = indexes.iter().filter_map(|index| all.binary_search(index).ok());
         for position in positions.filter_map(|position| u32::try_from(position).ok()) {
@@ -42,7 +48,8 @@ impl NumberSet {
 
 /// The elements in the state of the array with that number, each with its own number.
 pub fn array_elements(state: &State, first: u64) -> impl Iterator<Item = (u64, &Job)> {
-    let later = scripts_from(state, first, true);
+    let later = state.scripts.all.range(first..);
+    let later = later.filter_map(|(number, id)| Some((*number, state.jobs.get(id)?)));
     later.take_while(move |(number, job)| number - first == u64::from(job.array_index))
 }
 
@@ -53,7 +60,8 @@ pub fn scripts_from(
     with_ended: bool,
 ) -> impl Iterator<Item = (u64, &Job)> {
     let index = if with_ended { &state.scripts.all } else { &state.scripts.active };
-    index.range(from..).filter_map(|(number, id)| Some((*number, state.jobs.get(id)?)))
+    let jobs = index.range(from..).filter_map(|(number, id)| Some((*number, state.jobs.get(id)?)));
+    jobs.filter(|(_, job)| job.spec.has_script())
 }
 
 /// The jobs in the state that one number names, by their array index.

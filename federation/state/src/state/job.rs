@@ -77,6 +77,9 @@ specs::message! {
         2000 => archived_gaps: Option<Box<ArchivedGaps>>,
         /// Its priority was changed after it was admitted. Never below [`ClusterVersion::V35`].
         2001 => is_priority_changed: bool,
+        /// See [`Job::array_number`]. Zero for a batch script, whose spec has the number, and below
+        /// [`ClusterVersion::V35`].
+        2002 => first_number: u64,
     }
 
     /// The gaps that a job had when it was archived, other than those of its exports.
@@ -261,6 +264,7 @@ impl Job {
             tries: None,
             is_limit_changed: false,
             is_priority_changed: false,
+            first_number: 0,
             service: None,
             unix_name: None,
             goodput: None,

@@ -1,4 +1,4 @@
-//! Finds batch scripts by their numbers, and records their holds, start times and write-backs.
+//! Finds jobs by their numbers, and records the holds, start times and write-backs of batch scripts.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -24,6 +24,7 @@ specs::message! {
 /// The indexes of the batch scripts in the state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ScriptIndex {
+    /// Every job that has a number, also if it is no script.
     pub all: Index<u64, JobId>,
     /// The scripts that have not ended, or whose files are being written back.
     pub active: Index<u64, JobId>,
@@ -67,7 +68,7 @@ impl ScriptIndex {
     }
 
     pub(crate) fn insert(&mut self, job: &Job) {
-        let Some(number) = job.script_number() else { return };
+        let Some(number) = job.number() else { return };
         self.all.insert(number, job.id);
         if job.has_ended() {
             return;
@@ -115,6 +116,22 @@ impl ScriptNameKey {
 }
 
 impl Job {
+    /// The number of the job, or of its array's first element. None for a job that is no batch script
+    /// and was admitted before all jobs had numbers.
+    #[must_use]
+    pub fn array_number(&self) -> Option<u64> {
+        if self.first_number != 0 {
+            return Some(self.first_number);
+        }
+        Some(self.spec.script()?.first_number)
+    }
+
+    /// The number of this element.
+    #[must_use]
+    pub fn number(&self) -> Option<u64> {
+        Some(self.array_number()?.saturating_add(self.array_index.into()))
+    }
+
     /// Its `SLURM_JOB_ID`; none unless it is a batch script.
     #[must_use]
     pub fn script_number(&self) -> Option<u64> {

@@ -46,6 +46,8 @@ crate::message! {
         51 => differs: Vec<DigestMismatch>,
         /// The jobs that each have a fraction of it.
         60 => sharing_jobs: Vec<JobId>,
+        /// The number of `job`; zero if it has none, as a guest.
+        2000 => job_number: u64,
     }
 
     /// The user-facing content of a proof.

@@ -79,8 +79,7 @@ crate::message! {
         3 => repeated: bool,
         /// A warning about a probable mistake in the submission; usually empty.
         4 => remark: String,
-        /// The number of a batch script or of its array. It is zero for other jobs, and from earlier
-        /// releases.
+        /// As [`JobView::number`].
         700 => script_number: u64,
         /// Absent without a time limit, and if neither a price nor a budget applies.
         1540 => highest_cost: Option<HighestCost>,
@@ -273,6 +272,17 @@ crate::message! {
         /// The address of an exposed job. Empty unless a gateway has announced itself.
         1700 => url: String,
         2000 => gaps: Vec<Gap>,
+        /// The number of the job or of its array. Zero for a job that has none: below
+        /// `ClusterVersion::V35`, only batch scripts get one.
+        2001 => number: u64,
+        /// The numbers of the jobs whose ids are in `reason`, or in the answer of `job why`.
+        2002 => mentioned: Vec<MentionedJob>,
+    }
+
+    pub struct MentionedJob {
+        1 => id: JobId,
+        /// Each element of an array has its own.
+        2 => number: u64,
     }
 
     pub struct JobLogs {

@@ -90,7 +90,7 @@ fn predecessors<'a>(state: &'a State, job: &Job) -> Vec<&'a Job> {
     let spec = job.whole_spec();
     let numbers = spec.after.all.iter().filter_map(|it| ScriptNumber::parse(&it.job));
     let named = numbers.filter_map(|it| state.jobs.get(state.scripts.all.get(&it.number)?));
-    let mut found: Vec<&Job> = named.collect();
+    let mut found: Vec<&Job> = named.filter(|other| other.spec.has_script()).collect();
     if let Some(script) = spec.script.as_ref().filter(|script| script.start.is_singleton) {
         let first = script.first_number;
         let recent = scripts_from(state, first.saturating_sub(CHAIN_JOBS_MAX as u64), true);

@@ -2,9 +2,13 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use federation_state::state::{Lease, State};
+use specs::id::NodeId;
+use specs::job::setup::SetupPhase;
 use specs::unit::{Instant, Millis};
+use specs::wire::agent::AttemptPhase;
 use specs::wire::failure::{AttemptCondition, SILENT_NODES_MAX, SilentNode};
 
 use super::{Nodes, reclaim};
@@ -33,8 +37,36 @@ impl Nodes {
             silent_nodes: silent.take(SILENT_NODES_MAX).collect(),
             problem: problem(lease).unwrap_or_default(),
             silence: step.times(silence.0 / step.0),
+            preparation: self.preparation(lease).unwrap_or_default(),
         }
     }
+
+    /// Names the nodes for which the tasks wait. Only the first is named, so that a host's reports
+    /// stay short.
+    fn preparation(&self, lease: &Lease) -> Option<String> {
+        if lease.stop.is_some() {
+            return None;
+        }
+        let starting = lease.parts.iter().filter(|part| part.phase == AttemptPhase::Starting);
+        let starting: Vec<&NodeId> = starting.map(|part| &part.node).collect();
+        if (1..lease.parts.len()).contains(&starting.len()) {
+            return Some(format!("waits for {} to get ready", first_of(&starting)?));
+        }
+        lease.spec.setup.as_ref()?;
+        let nodes = lease.parts.iter().map(|part| &part.node);
+        let in_setup = nodes.filter(|node| {
+            let mut reported = self.get(node).into_iter().flat_map(|it| &it.activity);
+            reported.any(|it| it.lease == lease.id && it.setup == Some(SetupPhase::Running))
+        });
+        Some(format!("runs its setup step on {}", first_of(&Vec::from_iter(in_setup))?))
+    }
+}
+
+fn first_of(nodes: &[&NodeId]) -> Option<String> {
+    Some(match nodes.split_first()? {
+        (first, []) => format!("node {first}"),
+        (first, others) => format!("node {first} and {} more", others.len()),
+    })
 }
 
 fn problem(lease: &Lease) -> Option<String> {

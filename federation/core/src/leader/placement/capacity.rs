@@ -31,7 +31,7 @@ use specs::version::ClusterVersion;
 
 use super::capacity_index::{
     Ask, AttributeIndex, CapacityIndex, ClassIndex, GpuAsk, GpuMask, NodeIndex, NodeShape,
-    Placement, TakenPart, number,
+    Placement, Shortage, TakenPart, number,
 };
 use super::fragmentation::JobMix;
 use super::interner::{self, Interner};
@@ -373,6 +373,14 @@ impl Capacity {
     /// True if the job would fit if nothing were allocated.
     pub(crate) fn could_hold(&self, spec: &JobSpec) -> bool {
         self.ask(spec).is_some_and(|ask| self.index.could_hold(&ask))
+    }
+
+    /// What the job lacks now, by the counts of the index; none if it appears to fit.
+    pub(crate) fn shortage(&self, spec: &JobSpec) -> Option<Shortage> {
+        match self.ask(spec) {
+            Some(ask) => self.index.shortage(&ask),
+            None => Some(Shortage::NoNode { of_class: 0 }),
+        }
     }
 
     /// Like [`Self::could_hold`], on GPUs of one class.

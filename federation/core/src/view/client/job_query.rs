@@ -1,5 +1,5 @@
 //! Which jobs a text names: `job_0197…`, the beginning of an id, `sweep`, `sweep[3]`,
-//! `sweep[3-9]`, or the number of a batch script.
+//! `sweep[3-9]`, or a job's number.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -138,7 +138,7 @@ impl<'a> JobQuery<'a> {
         self.name.parse().ok()
     }
 
-    /// The text as the number of a batch script. It is a name only if no visible script has it.
+    /// The text as a job's number. It is a name only if no visible job has that number.
     #[must_use]
     pub fn number(self) -> Option<ScriptNumber> {
         ScriptNumber::parse(self.name)

@@ -127,6 +127,22 @@ pub(super) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Op
     Some(reason)
 }
 
+/// A short form of [`why`] that does not visit the other jobs' quotas.
+pub(super) fn main_obstacle(state: &State, leader: &Leader, job: &Job) -> Option<String> {
+    if state.engines.is_empty() {
+        return None;
+    }
+    let specs = candidates::for_own_job(state, job, &job.placement_spec().at_full_size());
+    let first = specs.first()?;
+    if let Some(request) = state.open_requests().find(|it| it.spec.attempt == first.attempt) {
+        return Some(leader.engines().describe(state, request));
+    }
+    let known = specs.iter().filter_map(|spec| engines::find(state, &spec.engine));
+    let outages: Option<Vec<String>> = known.map(outage).collect();
+    let obstacle = leader.engines().obstacle(&specs).or_else(|| outages?.into_iter().next());
+    Some(obstacle.unwrap_or_else(|| format!("waits for its turn at the engine {}", first.engine)))
+}
+
 fn why_no_request(state: &State, job: &Job, spec: &JobSpec, engine: KnownEngine<'_>) -> Reason {
     let name = &engine.node.id;
     if let Some(outage) = outage(engine) {

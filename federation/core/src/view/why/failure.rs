@@ -8,7 +8,8 @@ use specs::released::first_exit::first_in;
 use specs::wire::agent::{Cause, Outcome};
 use specs::wire::failure::JobFailure;
 
-use crate::view::client::{in_words, last_outcome};
+use crate::view::client::last_outcome;
+use crate::view::endings::in_words;
 
 /// None if the last attempt that has ended did not fail. The caller adds the standard error.
 #[must_use]

@@ -125,9 +125,10 @@ pub(super) fn too_dear(
     let ExceededPrice { owner, limit, price } = exceeded_price(state, job, spec, peer, status)?;
     let (whose, change) = match owner {
         LimitOwner::Job => ("the job's".into(), "a higher spec.placement.maxPrice".into()),
-        LimitOwner::Account(account) => {
-            (format!("account {account}'s"), format!("federation quota set {account} --max-price"))
-        }
+        LimitOwner::Account(account) => (
+            format!("account {account}'s"),
+            format!("federation account set {account} --max-price"),
+        ),
         LimitOwner::Home => {
             ("this site's".into(), "federation site weights set --max-price".into())
         }

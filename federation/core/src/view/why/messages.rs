@@ -220,7 +220,7 @@ fn remedy(feature: JobFeature) -> &'static str {
 }
 
 pub(super) fn has_no_class(spec: &JobSpec) -> Reason {
-    Reason::new(format!("has no GPU of {}", wanted_classes(spec)), "another GPU class")
+    Reason::new(format!("has no GPU of {}", wanted_classes(spec)), "another GPU model")
 }
 
 /// `1 node has`, `2 nodes with GPUs of h100 have`, `no node has`.
@@ -262,7 +262,7 @@ pub(super) fn never_met(rule: &UnmetRule, spec: &JobSpec) -> Reason {
     let needs = &spec.needs;
     match rule {
         UnmetRule::Class { nodes: 0 } if spec.is_cpu_only() => {
-            Reason::new("has no nodes", "`federation node enroll`")
+            Reason::new("has no nodes", "`federation node add`")
         }
         UnmetRule::Class { nodes: count } if spec.is_cpu_only() => Reason::new(
             format!("has {}, the job asks {}", nodes(*count), spec.nodes),

@@ -35,12 +35,17 @@ use crate::leader::queue::claims::ClaimKind;
 
 /// The inputs that the answers of all peers share.
 struct Question<'a> {
+    checks: PeerChecks<'a>,
+    timer: SpillTimer,
+}
+
+/// The inputs of the obstacles that need no scores.
+struct PeerChecks<'a> {
     state: &'a State,
     leader: &'a Leader,
     now: Instant,
     job: &'a Job,
     sites: Sites<'a>,
-    timer: SpillTimer,
     /// The classes that the job's quota excludes.
     quota: Result<Vec<GpuClass>, QuotaExceeded>,
     could_run_at_home: bool,
@@ -79,9 +84,33 @@ fn with_shape(
     let timer =
         SpillTimer::new(Arc::new(sites.compute_scores(job, spec)), waited, could_run, closed)
             .with_engines(state, spec);
-    let question =
-        Question { state, leader, now, job, sites, timer, quota, could_run_at_home: could_run };
+    let checks = PeerChecks { state, leader, now, job, sites, quota, could_run_at_home: could_run };
+    let question = Question { checks, timer };
     peers.iter().map(|peer| question.answer(spec, peer)).collect()
+}
+
+/// The reason in a listing of a job that cannot run at home. Unless some peer would take it, this
+/// is the first peer's obstacle.
+pub(super) fn main_obstacle(
+    state: &State,
+    leader: &Leader,
+    now: Instant,
+    job: &Job,
+    queued: &JobSpec,
+) -> Option<String> {
+    let sites = leader.sites(now, state);
+    let quota = Ok(Vec::new());
+    let checks = PeerChecks { state, leader, now, job, sites, quota, could_run_at_home: false };
+    let mut first = None;
+    for peer in state.peers.values().filter(|it| exclusion(state, leader, queued, it).is_none()) {
+        let shaped = node_sizes::shaped_for(leader.peer_capacity(&peer.site), queued);
+        let spec = &peer_capacity::smallest_at(checks.sites.status(&peer.site), &shaped);
+        let Some(reason) = checks.obstacle(spec, peer, None, None) else {
+            return Some(String::from("waits for GPUs at a peer"));
+        };
+        first.get_or_insert_with(|| format!("waits for {}: {}", peer.site, reason.constraint));
+    }
+    first
 }
 
 /// Why the peer could not run the job even if it were empty, whatever it lends today.
@@ -107,8 +136,9 @@ pub(super) fn exclusion(
 
 impl Question<'_> {
     fn answer(&self, queued: &JobSpec, peer: &Peer) -> SiteAnswer {
-        let Self { state, leader, job, timer, .. } = self;
-        let status = self.sites.status(&peer.site);
+        let Self { checks, timer } = self;
+        let PeerChecks { state, leader, job, .. } = checks;
+        let status = checks.sites.status(&peer.site);
         let capacity = leader.peer_capacity(&peer.site);
         let spec = &peer_capacity::smallest_at(status, queued);
         let candidate = self.best_class(peer);
@@ -120,7 +150,7 @@ impl Question<'_> {
         let mut distance = candidate.map_or(unscored, |it| self.distance(spec, it));
         let could_grant = peer_capacity::could_grant(capacity, spec)
             && node_sizes::flags_for_other_shape(capacity, spec).is_none();
-        let mut reason = match (self.obstacle(spec, peer, candidate, excluded), candidate) {
+        let mut reason = match (checks.obstacle(spec, peer, candidate, excluded), candidate) {
             (Some(reason), _) => reason,
             (None, Some(candidate)) if could_grant => {
                 let mut reason = not_chosen(spec, timer, candidate, status);
@@ -150,7 +180,7 @@ impl Question<'_> {
 
     /// The peer's best class, preferably one with room that the job's quota allows.
     fn best_class(&self, peer: &Peer) -> Option<&SiteCandidate> {
-        let closed = self.quota.as_deref().unwrap_or_default();
+        let closed = self.checks.quota.as_deref().unwrap_or_default();
         let candidates = self.timer.scores.candidates.iter().filter(|it| it.site == peer.site);
         candidates.min_by_key(|it| (closed.contains(&it.class), !it.has_room))
     }
@@ -169,16 +199,19 @@ impl Question<'_> {
     }
 
     fn start(&self, candidate: &SiteCandidate) -> Option<ExpectedStart> {
-        let Self { state, leader, job, timer, .. } = self;
+        let Self { checks, timer } = self;
+        let PeerChecks { state, leader, job, .. } = checks;
         let rests = job.rests(leader.wall()).max(job.avoids(&candidate.site, leader.wall()));
         let left = timer.patience_for(candidate).minus(timer.waited).max(rests);
         let price = price_limit::paid_by(state, job, &candidate.site, &candidate.class);
-        let stays = (self.could_run_at_home && job.is_homebound())
+        let stays = (checks.could_run_at_home && job.is_homebound())
             || leader.claim_list().get(job.id, ClaimKind::Recall).is_some();
         (candidate.has_room && !stays)
             .then_some(ExpectedStart { after: left.plus(candidate.transfer), price })
     }
+}
 
+impl PeerChecks<'_> {
     /// What keeps the job from the peer, apart from room and from a cheaper site.
     fn obstacle(
         &self,

@@ -21,7 +21,7 @@ pub(super) fn forbids_site(
     let placement = &spec.placement;
     if !placement.sites.is_empty() && !placement.sites.contains(site) {
         let constraint = format!("the job may only run at {}", join(&placement.sites, ", "));
-        return Some(Reason::new(constraint, "spec.placement.sites"));
+        return Some(Reason::new(constraint, "another --site (spec.placement.sites)"));
     }
     if !fits::may_run_at(spec, site, country) {
         let countries = join(&placement.residency, ", ");
@@ -38,7 +38,7 @@ pub(super) fn forbids_site(
     }
     let constraint = format!("data: {name} may only be used {}", allowed.join(", "));
     let is_pushed = state.pushed_sets.get(name).is_some_and(|set| set.rules == *data_set);
-    let command = if is_pushed { "data set" } else { "site data add" };
+    let command = if is_pushed { "data set" } else { "site residency add" };
     Some(Reason::new(constraint, format!("federation {command} {name}")))
 }
 

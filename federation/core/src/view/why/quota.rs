@@ -30,7 +30,7 @@ pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
         QuotaExceeded::Cpus { account, max, used_milli } => {
             let asked = cpus_with(0, spec);
             let needed = cpus_with(*used_milli, spec);
-            let mut change = format!("`federation quota set {account} --cpus {needed}`");
+            let mut change = format!("`federation account set {account} --cpus {needed}`");
             if asked <= u64::from(*max) {
                 let fewer = needed.saturating_sub((*max).into());
                 change += &format!(", or {fewer} fewer in use by {account}");
@@ -43,12 +43,13 @@ pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
         QuotaExceeded::Budget { account } => {
             let budget = state.budgets.get(account).copied().unwrap_or_default();
             let renewal = if budget.since.is_none() { ", or the next month" } else { "" };
-            let change = format!("a larger budget from `federation quota set {account}`{renewal}");
+            let change =
+                format!("a larger budget from `federation account set {account}`{renewal}");
             return Reason::new(format!("{limit} of {}", budget.limits_text()), change);
         }
         QuotaExceeded::Closed { account } => {
             let change =
-                format!("`federation quota set {account} --weight 1`, which sets it up again");
+                format!("`federation account set {account} --weight 1`, which sets it up again");
             return Reason::new(limit.to_string(), change);
         }
     };
@@ -56,13 +57,13 @@ pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
     let has_unused = matches!(limit, QuotaExceeded::Account { has_unused: true, .. });
     let max = u64::from(max.0);
     let needed = u64::from(used.0) + asked;
-    // `quota set` replaces the whole limit, so the command has to repeat the guarantee.
+    // `account set` replaces the whole limit, so the command has to repeat the guarantee.
     let limits = state.quotas.get(account).into_iter().flat_map(|quota| &quota.limits);
     let guaranteed = limits.filter(|limit| limit.class == *class).map(|limit| limit.guaranteed.0);
     let guaranteed = guaranteed.filter(|gpus| *gpus > 0).max();
     let guaranteed = guaranteed.map(|gpus| format!(" --guaranteed {gpus}")).unwrap_or_default();
-    let class = class.as_ref().map(|class| format!(" --class {class}")).unwrap_or_default();
-    let command = format!("`federation quota set {account}{class} --max {needed}{guaranteed}`");
+    let class = class.as_ref().map(|class| format!(" --model {class}")).unwrap_or_default();
+    let command = format!("`federation account set {account}{class} --max {needed}{guaranteed}`");
     let change = if asked <= max {
         format!("{command}, or {} less in use by {account}", gpus(needed.saturating_sub(max)))
     } else if max == 0 {

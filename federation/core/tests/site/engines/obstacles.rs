@@ -77,6 +77,7 @@ fn the_limit_counts_gpus_and_jobs_without_gpus_apart() {
     site.submit(101, JobSpec { array: 5, ..gang(1, 0) });
     assert_eq!(site.requested_jobs(), (1..=24).chain(101..=103).collect::<Vec<_>>());
     assert!(site.why_text(30).contains("24 of at most 24 GPUs"), "{}", site.why_text(30));
+    assert_eq!(site.reason(30), "waits for its turn at the engine hpc");
 }
 
 #[test]
@@ -92,6 +93,7 @@ fn a_blocked_sweep_yields_to_a_colleague_and_names_its_cause() {
             assert!(site.requested_jobs().contains(&BOBS_JOB), "{obstacle}, quota {quota}");
             for id in [1, 3, 1_500] {
                 assert!(site.why_text(id).contains(WORDS), "{}", site.why_text(id));
+                assert!(site.reason(id).contains(WORDS), "{}", site.reason(id));
             }
         }
     }

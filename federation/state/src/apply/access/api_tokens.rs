@@ -48,7 +48,7 @@ pub(super) fn check_scope(
     {
         let message = "this token cannot give its user a credential that may outlive it";
         return Err(
-            Fault::new(FaultCode::Forbidden, message).with_hint("use `federation token create`")
+            Fault::new(FaultCode::Forbidden, message).with_hint("use `federation token add`")
         );
     }
     if let Command::RevokeUserKey(it) = command

@@ -52,8 +52,9 @@ pub(super) fn check_account(state: &State, account: &AccountId) -> Result<(), Fa
     if state.spending.contains(account) || known.any(|it| it.is_within(account)) {
         return Ok(());
     }
-    Err(Fault::new(FaultCode::NotFound, format!("there is no account {account}"))
-        .with_hint("`federation quota ls` lists the accounts, and `federation quota set` adds one"))
+    Err(Fault::new(FaultCode::NotFound, format!("there is no account {account}")).with_hint(
+        "`federation account ls` lists the accounts, and `federation account set` adds one",
+    ))
 }
 
 /// Returns false if the account had no prices.

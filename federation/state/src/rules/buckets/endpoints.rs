@@ -88,9 +88,8 @@ fn resolve<'a>(
 ) -> Result<BucketAccess<'a>, Fault> {
     let Some(endpoint) = endpoint_of(state, &url.bucket) else {
         let message = format!("no endpoint serves the bucket `{}`", url.bucket);
-        return Err(Fault::new(FaultCode::NotFound, message).with_hint(
-            "see `federation store endpoint ls`; an admin adds one with `store endpoint add`",
-        ));
+        return Err(Fault::new(FaultCode::NotFound, message)
+            .with_hint("see `federation store s3 ls`; an admin adds one with `store s3 add`"));
     };
     check_country(endpoint, countries)?;
     let keys = endpoint.keys.as_ref().map(|names| keys_of(state, account, names)).transpose()?;
@@ -120,7 +119,7 @@ fn check_country(endpoint: &BucketEndpoint, countries: &[Country]) -> Result<(),
     let message =
         format!("the endpoint {name} is in {country}, and data residency allows only {allowed}");
     Err(Fault::new(FaultCode::Forbidden, message)
-        .with_hint("use a bucket in an allowed country; see `federation store endpoint ls`"))
+        .with_hint("use a bucket in an allowed country; see `federation store s3 ls`"))
 }
 
 /// All keys come from the nearest account that has the key id, because only they fit together.
