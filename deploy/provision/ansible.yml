@@ -8,7 +8,7 @@
   tasks:
     - name: Ask the site for it
       ansible.builtin.command:
-        cmd: federation node enroll '*' --count {{ groups['gpu_nodes'] | length }} --ttl 1h
+        cmd: federation node add '*' --count {{ groups['gpu_nodes'] | length }} --ttl 1h
       register: enrolment
       changed_when: true
       failed_when: false

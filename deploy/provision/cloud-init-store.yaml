@@ -1,6 +1,6 @@
 #cloud-config
 # Makes a machine a separate store. Enrol the store first, with the context of an admin, and paste the output:
-#   federation store enroll --dir identity --name store-1 && tar -C identity -cz . | base64 -w0 && rm -r identity
+#   federation store add --dir identity --name store-1 && tar -C identity -cz . | base64 -w0 && rm -r identity
 # This file then holds the store's key, with which its files can be read. Use it for one machine.
 write_files:
   - path: /root/store-identity.tar.gz

@@ -1,5 +1,5 @@
 #cloud-config
-# Makes each machine that starts with it a node: paste in what `federation node enroll 'dgx[0001-1250]'` printed.
+# Makes each machine that starts with it a node: paste in what `federation node add 'dgx[0001-1250]'` printed.
 # The machine's name says which node it becomes. Whoever can read this can enrol a machine while the token is good,
 # so give it no longer than the machines need, and take it back after: `federation node token rm ID`.
 write_files:

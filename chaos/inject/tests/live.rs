@@ -18,7 +18,7 @@ mount -t tmpfs none /run
 federation init --site berlin --trust declared --run-as agent --node-lease 20s --suspect-node-after 2s --listen 127.0.0.1:7101 \
     --metrics 127.0.0.1:7180 --dir controller
 federation serve --dir controller >controller.log 2>&1 &
-until federation --timeout 5s node enroll n1 >token; do sleep 0.2; done
+until federation --timeout 5s node add n1 >token; do sleep 0.2; done
 gpu-agent run --dir agent --token-file token --declare b200:2 --address 127.0.0.1 >agent.log 2>&1 &
 until federation node ls | grep -q ' ready '; do sleep 0.2; done
 chaos run day.yaml --on live --via env --yes && exit 90

@@ -1,6 +1,5 @@
 //! The command line definition. Doc comments here are the help texts.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
@@ -28,7 +27,7 @@ use crate::controller::upgrade::UpgradeCommand;
 use crate::data::DataSetCommand;
 use crate::endpoint::ExposedCommand;
 use crate::gpu::GpuCommand;
-use crate::help;
+use crate::help::{examples, spellings};
 use crate::job::JobCommand;
 use crate::job::notebook::NotebookArgs;
 use crate::node::NodeCommand;
@@ -40,6 +39,7 @@ use crate::simulate::SimulateArgs;
 use crate::site::SiteCommand;
 use crate::site::lending::{ListCommand, LoanCommand};
 use crate::site::peering::{InviteArgs, JoinArgs};
+use crate::status::StatusArgs;
 use crate::store::StoreCommand;
 use crate::usage::UsageCommand;
 use crate::web::WebArgs;
@@ -56,7 +56,8 @@ pub(crate) struct Cli {
 
 impl CommandFactory for Cli {
     fn command() -> clap::Command {
-        help::organise(Self::augment_args(clap::Command::new("federation")))
+        let root = Self::augment_args(clap::Command::new("federation"));
+        examples::add(spellings::add_aliases(root))
     }
 
     fn command_for_update() -> clap::Command {
@@ -66,52 +67,32 @@ impl CommandFactory for Cli {
 
 impl Parser for Cli {}
 
-/// The commands of `job` that also work without that word.
-const SHORT_COMMANDS: [&str; 4] = ["run", "ls", "logs", "cancel"];
-/// The global options whose value may be the next word.
-const VALUED_OPTIONS: [&str; 4] = ["--context", "--server", "--timeout", "--config"];
-
-/// Turns `federation run …` into `federation job run …`.
-pub(crate) fn expand_short_command(mut line: Vec<OsString>) -> Vec<OsString> {
-    let mut position = 1;
-    while let Some(word) = line.get(position).and_then(|word| word.to_str()) {
-        if SHORT_COMMANDS.contains(&word) {
-            line.insert(position, "job".into());
-            break;
-        }
-        if !word.starts_with('-') {
-            break;
-        }
-        position += if VALUED_OPTIONS.contains(&word) { 2 } else { 1 };
-    }
-    line
-}
-
 const EXIT_CODES: &str = "\
-Run `federation COMMAND --help` for the options and examples of a command.
-`run`, `ls`, `logs` and `cancel` are short for the commands of `job`.
-
 Exit codes:
   0  Success                        5  Conflict with the current state
   1  Other error                    6  No site can run the job
   2  Invalid command line or file   7  Unreachable or timed out; safe to retry
-  3  Not found                      8  Outcome unknown; retry with the printed request id
-  4  Not allowed                  130  Interrupted
+  3  Not found                      8  Outcome unknown; retry with the printed
+  4  Not allowed                       request id
+                                  130  Interrupted
 
-`job wait`, `job run --wait` and `job run --follow` exit with the job's exit code. They keep waiting
-while controllers restart. Without such a code, they print the reason and exit with 124 (timeout)
-or 125 (the job was lost, refused or cancelled, its results are lost or wait for space, or its site
-has not answered for an hour).";
+`job wait`, `run --wait` and `run --follow` exit with the job's exit code. They
+keep waiting while controllers restart. Without such a code, they print the
+reason and exit with 124 (timeout) or 125 (the job was lost, refused or
+cancelled, its results are lost or wait for space, or its site has not answered
+for an hour).";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Submit, list, inspect and cancel jobs, and fetch their logs and results
     #[command(subcommand)]
     Job(JobCommand),
+    /// Show your jobs, the GPUs that you can get, your budget and what needs attention
+    Status(StatusArgs),
     /// Store, share and fetch the data sets that jobs get with `--data`
     #[command(subcommand)]
     Data(DataSetCommand),
-    /// Show the number of GPUs at each site, by class
+    /// Show the number of GPUs at each site, by model
     Capacity(FormatArgs),
     /// Manage the credentials with which jobs pull private container images
     #[command(subcommand)]
@@ -161,7 +142,7 @@ pub(crate) enum Command {
     /// Add, list, replace and remove the site's controllers
     #[command(subcommand)]
     Controller(ControllerCommand),
-    /// Enroll, list, drain and remove the machines that run jobs
+    /// Add, list, drain and remove the machines that run jobs
     #[command(subcommand)]
     Node(NodeCommand),
     /// Show the health of GPUs, and take them out of service or return them
@@ -180,7 +161,7 @@ pub(crate) enum Command {
     /// Join the site that issued a token
     Join(JoinArgs),
     /// List this site and its peers, and configure lending and placement
-    #[command(subcommand)]
+    #[command(subcommand, alias = "peer")]
     Site(SiteCommand),
     /// List or recall jobs that run on another site's GPUs
     #[command(subcommand)]
@@ -191,8 +172,8 @@ pub(crate) enum Command {
     /// Manage users, their roles, keys and tokens
     #[command(subcommand)]
     User(UserCommand),
-    /// Limit the GPUs that organisations, projects and users can use
-    #[command(subcommand)]
+    /// Manage the accounts of organisations, projects and users, with their quotas and budgets
+    #[command(subcommand, name = "account", alias = "quota")]
     Quota(QuotaCommand),
     /// Report what accounts and peers have used, and settle with peers
     #[command(subcommand)]
@@ -242,18 +223,6 @@ mod tests {
     #[test]
     fn the_command_line_definition_is_valid() {
         Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn only_a_first_command_is_short_for_one_of_job() {
-        for (line, expected) in [
-            ("f --context ls --stale ls -a", "f --context ls --stale job ls -a"),
-            ("f --context=a run -- ls", "f --context=a job run -- ls"),
-            ("f node ls", "f node ls"),
-        ] {
-            let expanded = expand_short_command(line.split(' ').map(Into::into).collect());
-            assert_eq!(expanded.join(" ".as_ref()), expected);
-        }
     }
 
     #[test]

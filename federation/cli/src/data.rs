@@ -30,7 +30,6 @@ pub(crate) enum DataSetCommand {
     /// Store a folder or a file as the next version of a data set; only changes are sent
     Push(DataPushArgs),
     /// List the data sets that your accounts may read
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Copy the current version of a data set into a folder
     Pull {
@@ -52,7 +51,6 @@ pub(crate) enum DataSetCommand {
     /// Withdraw a data set from accounts; their waiting jobs that mount it end
     Unshare(ReaderArgs),
     /// Delete all versions of a data set, with their copies at peers and on nodes
-    #[command(visible_alias = "delete", alias = "remove")]
     Rm {
         #[command(flatten)]
         set: DataSetArgs,
@@ -88,7 +86,7 @@ pub(crate) struct ResidencyArgs {
     /// Allow it only at these sites; may be repeated
     #[arg(long = "site-only", value_delimiter = ',', value_name = "SITE")]
     sites: Vec<SiteId>,
-    /// Remove its residency rules; those from `site data add` still apply
+    /// Remove its residency rules; those from `site residency add` still apply
     #[arg(long, conflicts_with_all = ["countries", "sites"])]
     anywhere: bool,
 }

@@ -32,16 +32,19 @@ mod reservation;
 mod simulate;
 mod site;
 mod slurm;
+mod status;
 mod store;
 mod usage;
 mod web;
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{env, fs};
 
 use clap::CommandFactory;
+use clap::error::ErrorKind;
 use fabric_daemon::flag_file;
 use fabric_daemon::log::{self, Log};
 use fabric_quic::env::Env;
@@ -50,12 +53,14 @@ use federation_terminal::error::{Failure, Outcome};
 use federation_terminal::options::{Format, FormatArgs, Global};
 use federation_terminal::output::{self, Terminal};
 use serde_json::json;
+use specs::fault::FaultCode;
 use tracing_subscriber::filter::Targets;
 
 use access::{audit, login, user};
 use args::{Cli, Command};
 use context::renewal;
 use controller::{authority, backup, doctor, init, serve, upgrade};
+use help::{completion, spellings};
 use site::{capacity, lending, peering};
 use store::StoreCommand;
 
@@ -66,17 +71,22 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Holds the log filter, in the syntax of `tracing-subscriber`.
 const LOG_VARIABLE: &str = "SPILLWAY_LOG";
 
+const NO_TERMINAL: Terminal = Terminal { is_stdout: false, is_stderr: false, is_coloured: false };
+
 fn main() -> ExitCode {
     if let Some(name) = slurm::invoked_name() {
         return ExitCode::from(run_slurm_command(name));
     }
-    let line = job::input::mark_operands(args::expand_short_command(env::args_os().collect()));
-    let Cli { global, command } =
-        flag_file::parse_from(line).unwrap_or_else(|error| exit_with(&error));
+    completion::answer(Cli::command, |global| new_app(global, NO_TERMINAL));
     let is_stdout = io::stdout().is_terminal();
     let has_no_color = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let is_coloured = is_stdout && !has_no_color;
     let terminal = Terminal { is_stdout, is_stderr: io::stderr().is_terminal(), is_coloured };
+    let line = job::input::mark_operands(spellings::expand_short_command(env::args_os().collect()));
+    let Cli { global, command } = match flag_file::parse_from(line.clone()) {
+        Ok(parsed) => parsed,
+        Err(error) => return explain_usage(error, &line, terminal),
+    };
     make_private(&command);
     let log = match start_log(&command) {
         Ok(log) => log,
@@ -85,10 +95,8 @@ fn main() -> ExitCode {
             return ExitCode::from(failure.exit_code());
         }
     };
-    let outcome = Env::configured().map_err(Failure::from).and_then(|env| {
-        let app = App::new(env, global, terminal, env_path("XDG_CONFIG_HOME"), env_path("HOME"));
-        start(&app.with_log(log.as_ref().map(Log::reopen)), command)
-    });
+    let outcome = new_app(global, terminal)
+        .and_then(|app| start(&app.with_log(log.as_ref().map(Log::reopen)), command));
     match outcome.map_err(|it| access::refusal::name_main_method(it, Cli::command())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -107,19 +115,36 @@ fn run_slurm_command(name: &str) -> u8 {
         stale: false,
         config: env_path("SPILLWAY_CONFIG"),
     };
-    let terminal = Terminal { is_stdout: false, is_stderr: false, is_coloured: false };
-    let outcome = Env::configured().map_err(Failure::from).and_then(|env| {
-        let app = App::new(env, global, terminal, env_path("XDG_CONFIG_HOME"), env_path("HOME"));
-        slurm::run(&app, name)
-    });
+    let outcome = new_app(global, NO_TERMINAL).and_then(|app| slurm::run(&app, name));
     outcome.unwrap_or_else(|failure| {
-        output::failure(&failure, terminal);
+        output::failure(&failure, NO_TERMINAL);
         failure.exit_code()
     })
 }
 
-/// Prints the help or the usage error, without a token that it quotes, and exits.
-fn exit_with(error: &clap::Error) -> ! {
+fn new_app(global: Global, terminal: Terminal) -> Outcome<App> {
+    let env = Env::configured()?;
+    Ok(App::new(env, global, terminal, env_path("XDG_CONFIG_HOME"), env_path("HOME")))
+}
+
+/// Prints the help, or the usage error without a token that it quotes.
+fn explain_usage(mut error: clap::Error, line: &[OsString], terminal: Terminal) -> ExitCode {
+    let root = Cli::command();
+    let lacks_command =
+        [ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand, ErrorKind::MissingSubcommand];
+    if lacks_command.contains(&error.kind()) {
+        output::raw_note(&help::short(&root, line, terminal.size()));
+        return ExitCode::from(FaultCode::InvalidArgument.exit_code());
+    }
+    if error.kind() == ErrorKind::DisplayHelp {
+        let is_short = line.iter().any(|word| word == "-h");
+        let short = is_short.then(|| help::short(&root, line, terminal.size()));
+        if let Some(text) = short.or_else(|| help::long(&root, line, terminal.size())) {
+            let _ = output::line(&text, "");
+            return ExitCode::SUCCESS;
+        }
+    }
+    spellings::add_tip(&mut error, &root, line);
     let text = error.to_string();
     let hidden = fabric_quic::token::hide_tokens(&text);
     if hidden == text {
@@ -231,6 +256,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Web(args) => Box::pin(web::run(app, args)).await,
         Command::Notify(command) => Box::pin(notify::run(app, command)).await,
         Command::Gpu(command) => gpu::run(app, command).await,
+        Command::Status(args) => Box::pin(status::run(app, args)).await,
         Command::Capacity(format) => capacity::run(app, format).await,
         Command::Grant(command) => lending::grants(app, command).await,
         Command::Loan(command) => lending::loans(app, command).await,
@@ -251,17 +277,11 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Simulate(args) => simulate::run(app, &args),
         Command::Replay(command) => replay::run(app, command),
         Command::Context(command) => context::run(app, command),
-        Command::Completion { shell } => completion(shell),
+        Command::Completion { shell } => completion::print_script(shell),
         Command::SlurmCommands { dir } => slurm::links::install(&dir),
         Command::Manual { dir } => manual(&dir),
         Command::Version(format) => version(app, format),
     }
-}
-
-fn completion(shell: clap_complete::Shell) -> Outcome<()> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "federation", &mut script);
-    output::bytes(&script)
 }
 
 fn manual(dir: &Path) -> Outcome<()> {

@@ -45,12 +45,32 @@ pub(crate) async fn run(app: &App, command: QuotaCommand) -> Outcome<()> {
             app.output(format).as_of(stale).list(&views.quotas, Some(views.revision))
         }
         QuotaCommand::Show { account, format } => show(app, &account, app.output(format)).await,
+        QuotaCommand::Add(args) => add(app, args).await,
         QuotaCommand::Set(args) => set(app, args).await,
         QuotaCommand::Rm { account, purge: true, yes, dry_run } => {
             purge::run(app, account, PurgeOptions { is_confirmed: yes, is_dry_run: dry_run }).await
         }
         QuotaCommand::Rm { account, purge: false, .. } => remove(app, account).await,
     }
+}
+
+async fn add(app: &App, args: QuotaSetArgs) -> Outcome<()> {
+    let mut client = app.client()?;
+    let views = client.call(rpc::QuotaList, &QuotaListRequest { with_guests: false }).await?;
+    client.close().await;
+    let account = &args.account;
+    if views.quotas.iter().any(|view| view.account == *account && view.quota.is_some()) {
+        let failure = Failure::new(FaultCode::Conflict, format!("the account {account} exists"));
+        return Err(failure.with_hint(format!("change it with `federation account set {account}`")));
+    }
+    set(app, QuotaSetArgs { weight: args.weight.or(Some(specs::quota::Quota::WEIGHT)), ..args })
+        .await
+}
+
+/// The help of `set` explains the flags.
+fn hide_flag(argument: clap::Arg) -> clap::Arg {
+    let is_flag = !argument.is_positional();
+    argument.hide(is_flag)
 }
 
 async fn remove(app: &App, account: AccountId) -> Outcome<()> {
@@ -63,7 +83,7 @@ async fn remove(app: &App, account: AccountId) -> Outcome<()> {
     note(&format!(
         "the quota of {account} is removed; those of its parent accounts still apply. Without \
          any, its waiting jobs start only once it is set up again. It keeps its users, its files, \
-         its fair share and its Unix user id until `federation quota rm {account} --purge`"
+         its fair share and its Unix user id until `federation account rm {account} --purge`"
     ));
     Ok(())
 }
@@ -74,7 +94,7 @@ async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
     let stale = client.close().await;
     let view = find(&views, account).ok_or_else(|| {
         let failure = Failure::new(FaultCode::NotFound, format!("there is no account {account}"));
-        failure.with_hint("see `federation quota ls`")
+        failure.with_hint("see `federation account ls`")
     })?;
     let line = account.line().filter_map(|above| find(&views, &above)?.quota.as_ref());
     let Priorities { max, default } = Priorities::of(line);
@@ -193,7 +213,6 @@ async fn limit_class(
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
     /// List the accounts with their limits, current use, recent use and budgets
-    #[command(visible_alias = "list")]
     Ls {
         /// List the Unix user ids that accounts of peers have at this site; needs access to all
         /// accounts
@@ -208,10 +227,12 @@ pub(crate) enum QuotaCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
+    /// Create an account; takes the flags of `set`
+    #[command(mut_args = hide_flag)]
+    Add(QuotaSetArgs),
     /// Set the limits of an account and its subaccounts, across this site and its peers
     Set(QuotaSetArgs),
     /// Remove an account's own limits, or purge the account
-    #[command(visible_alias = "remove")]
     Rm {
         account: AccountId,
         /// Delete the account and its subaccounts, with their results, checkpoints, uploads, users,
@@ -233,8 +254,8 @@ pub(crate) enum QuotaCommand {
 pub(crate) struct QuotaSetArgs {
     /// The account's path, such as `acme/vision/ada`
     pub(crate) account: AccountId,
-    /// The GPU class that the limits apply to [default: all classes together]
-    #[arg(long, value_name = "CLASS")]
+    /// The GPU model that the limits apply to [default: all models together]
+    #[arg(long = "model", alias = "class", value_name = "MODEL")]
     pub(crate) class: Option<GpuClass>,
     /// Most GPUs that the account may use at once
     #[arg(long, value_parser = parse_gpus, value_name = "GPUS")]

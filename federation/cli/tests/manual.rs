@@ -63,13 +63,14 @@ fn readme_job_prints_the_output_in_the_readme() {
     let readme = fs::read_to_string(root().join("README.md")).unwrap();
     let block = readme.split("```console\n").nth(1).unwrap().split("```").next().unwrap();
     let typed: Vec<&str> = block.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
-    let (demo, job) = typed.split_first().unwrap();
-    // The demo's daemons outlive the shell, and its output ends with the command that stops them.
-    // `set -e` would overlook a failure to the left of `&&`.
+    let (dev, job) = typed.split_first().unwrap();
     let script = format!(
-        "stop=$({demo} 2>&1 | tee /dev/stderr | sed -n 's/^Stop them: \\(.*\\) &&.*/\\1/p')\n\
-         trap \"$stop\" EXIT\n{}",
-        job.join("\n").replace(" && ", "; ")
+        "export SPILLWAY_CONFIG=/tmp/spillway/config.toml\n\
+         {dev} --dir /tmp/spillway/dev 2>/tmp/spillway/dev.log &\n\
+         trap 'kill $!; wait' EXIT\n\
+         until grep -q 'ready;' /tmp/spillway/dev.log; do kill -0 $!; sleep 0.1; done\n\
+         mkdir /tmp/spillway/first; cd /tmp/spillway/first\n{}",
+        job.join("\n")
     );
     let output = run_script("README.md", &format!("PATH=$PWD/target/debug:$PATH\n{script}"));
     for shown in block.lines().filter(|line| !line.starts_with("$ ")) {

@@ -100,7 +100,7 @@ impl Config {
 
     fn known_hint(&self) -> String {
         if self.contexts.is_empty() {
-            return "make one with `federation login -` or `federation init`, or set SPILLWAY_TOKEN".to_owned();
+            return "log in with `federation login -`, set SPILLWAY_TOKEN, or create a site with `federation dev` or `federation init`".to_owned();
         }
         format!("known: {}", joined(&self.contexts.keys().collect::<Vec<_>>()))
     }

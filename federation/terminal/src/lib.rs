@@ -13,4 +13,5 @@ pub mod error;
 pub mod input_file;
 pub mod options;
 pub mod output;
+pub mod table;
 pub mod target;

@@ -69,7 +69,8 @@ struct FormatFlags {
     /// Output format
     #[arg(
         short = 'o',
-        long = "output",
+        long = "format",
+        alias = "output",
         value_enum,
         default_value = "table",
         value_name = "FORMAT"

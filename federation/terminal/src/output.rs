@@ -2,10 +2,8 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use comfy_table::presets::NOTHING;
-use comfy_table::{Cell, Color, ContentArrangement, Table};
 use federation_client::display::span;
-use federation_client::documents::{CellStyle, Item, Listed, document, insert_age, list_body};
+use federation_client::documents::{Listed, document, insert_age, list_body};
 use federation_client::jobs::logs::{LogWriter, Sink};
 use federation_client::{Observer, Stale};
 use serde_json::Value;
@@ -14,11 +12,7 @@ use specs::unit::Timestamp;
 
 use crate::error::{Failure, Outcome, note_change};
 use crate::options::{Format, FormatArgs};
-
-/// Spaces between two columns of a table.
-const GAP: u16 = 2;
-/// A longer text is wrapped before it displaces another column. A job's id has this length.
-const WRAPPED_WIDTH: usize = 36;
+use crate::table::{self, TableStyle};
 
 /// Properties of the terminal, detected once at start-up.
 #[derive(Debug, Clone, Copy)]
@@ -140,7 +134,7 @@ impl Output {
 
     /// Prints a line that sums up a table, unless headers are off.
     pub fn headline(&self, text: &str) -> Result<(), Failure> {
-        if self.has_headers { line(&clean_lines(text), "\n") } else { Ok(()) }
+        if self.has_headers { line(&fit(&clean_lines(text), self.width()), "") } else { Ok(()) }
     }
 
     /// Prints one object. The table format shows `details`, one on each line.
@@ -191,89 +185,31 @@ impl Output {
 
     /// Renders a table that fits the terminal. Every line ends with a newline.
     pub fn table_text<T: Listed>(&self, items: &[T]) -> String {
-        let size = self.terminal.size().filter(|_| !self.is_wide);
-        self.table_within(items, size.map(|size| size.columns))
+        let style = TableStyle {
+            has_headers: self.has_headers,
+            is_coloured: self.terminal.is_coloured,
+            is_piped: !self.terminal.is_stdout && !self.is_wide,
+            width: self.width(),
+        };
+        table::render(items, self.now, style)
     }
 
-    /// Leaves out columns, and then wraps the text in the others.
-    fn table_within<T: Listed>(&self, items: &[T], width: Option<u16>) -> String {
-        let rows: Vec<Vec<Item>> = items.iter().map(|item| item.row(self.now)).collect();
-        let shown = shown_columns::<T>(&rows, width);
-        let mut table = borderless_table();
-        if self.has_headers {
-            table.set_header(shown.iter().map(|column| T::HEADERS[*column]));
-        }
-        for row in rows {
-            let cells = row.into_iter().enumerate().filter(|(column, _)| shown.contains(column));
-            table.add_row(cells.map(|(_, item)| self.cell(item)).collect::<Vec<Cell>>());
-        }
-        if let Some(width) = width {
-            // The padding of the last column is trimmed.
-            table.set_width(width.saturating_add(GAP));
-            table.set_content_arrangement(ContentArrangement::Dynamic);
-        }
-        self.finish(table)
+    /// True for a table that a person reads.
+    pub fn is_interactive(&self) -> bool {
+        self.terminal.is_stdout && self.format == Format::Table
     }
 
-    fn cell(&self, item: Item) -> Cell {
-        let cell = Cell::new(item.text);
-        match item.cell_style {
-            CellStyle::Plain => cell,
-            CellStyle::Good => cell.fg(Color::Green),
-            CellStyle::Busy => cell.fg(Color::Yellow),
-            CellStyle::Bad => cell.fg(Color::Red),
-        }
+    fn width(&self) -> Option<u16> {
+        self.terminal.size().filter(|_| !self.is_wide).map(|size| size.columns)
     }
-
-    fn finish(&self, mut table: Table) -> String {
-        if self.terminal.is_coloured {
-            table.enforce_styling();
-        } else {
-            table.force_no_tty();
-        }
-        render(table)
-    }
-}
-
-/// The positions of the columns that a terminal of that width shows.
-fn shown_columns<T: Listed>(rows: &[Vec<Item>], width: Option<u16>) -> Vec<usize> {
-    let mut shown = Vec::from_iter(0..T::HEADERS.len());
-    let Some(width) = width else { return shown };
-    let mut widths = Vec::from_iter(T::HEADERS.iter().map(|header| header.len()));
-    for (column, item) in rows.iter().flat_map(|row| row.iter().enumerate()) {
-        widths[column] = widths[column].max(item.text.chars().count().min(WRAPPED_WIDTH));
-    }
-    for header in T::WIDE_HEADERS {
-        let needed: usize = shown.iter().map(|column| widths[*column] + usize::from(GAP)).sum();
-        if needed > usize::from(width) + usize::from(GAP) {
-            shown.retain(|column| T::HEADERS[*column] != *header);
-        }
-    }
-    shown
-}
-
-fn borderless_table() -> Table {
-    let mut table = Table::new();
-    table.load_style(NOTHING);
-    table
-}
-
-fn render(mut table: Table) -> String {
-    for column in table.column_iter_mut() {
-        column.set_padding((0, GAP));
-    }
-    table.lines().map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 
 /// Prints names and values, one pair on each line.
 pub fn pairs(pairs: &[(&'static str, String)]) -> Result<(), Failure> {
-    let mut table = borderless_table();
-    table.force_no_tty();
-    for (name, value) in pairs {
-        let value = if value.is_empty() { "-" } else { value };
-        table.add_row([format!("{name}:"), clean_lines(value)]);
-    }
-    line(&render(table), "")
+    let pairs = pairs.iter().map(|(name, value)| {
+        [format!("{name}:"), clean_lines(if value.is_empty() { "-" } else { value })]
+    });
+    line(&table::aligned(pairs), "")
 }
 
 /// Writes `text` and `end` to stdout unchanged.
@@ -298,7 +234,25 @@ pub fn error_bytes(data: &[u8]) {
 
 /// Prints a message on stderr. Write errors are ignored.
 pub fn note(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", clean_lines(text));
+    raw_note(&(clean_lines(text) + "\n"));
+}
+
+/// Like [`note`], for an explanation. A terminal gets it wrapped between words.
+pub fn explain(text: &str, output: Output) {
+    raw_note(&fit(&clean_lines(text), output.width().filter(|_| output.terminal.is_stderr)));
+}
+
+/// Wraps each line, and keeps its indentation. The result ends with a newline.
+fn fit(text: &str, width: Option<u16>) -> String {
+    let Some(width) = width else { return format!("{text}\n") };
+    let mut fitted = String::new();
+    for line in text.lines() {
+        let words = line.trim_start();
+        let indent = &line[..line.len() - words.len()];
+        let room = width.saturating_sub(u16::try_from(indent.len()).unwrap_or(0));
+        fitted.extend(table::wrapped(words, room).map(|part| format!("{indent}{part}")));
+    }
+    fitted
 }
 
 /// Writes `text` to stderr unchanged.
@@ -321,7 +275,11 @@ pub fn ask_user(terminal: Terminal) -> bool {
 
 /// Prints a command's error on stderr.
 pub fn failure(failure: &Failure, terminal: Terminal) {
-    let text = clean_lines(&fabric_quic::token::hide_tokens(&failure.text()));
+    let mut text = clean_lines(&fabric_quic::token::hide_tokens(&failure.text()));
+    // The last line is for scripts, and tells a person nothing unless it names a request.
+    if terminal.is_stderr && text.ends_with(" request=-\n") {
+        text.truncate(text.rfind("  code=").unwrap_or(text.len()));
+    }
     let text = match text.split_once(':') {
         Some((head, rest)) if terminal.is_stderr && terminal.is_coloured => {
             format!("\u{1b}[1;31m{head}\u{1b}[0m:{rest}")
@@ -333,61 +291,4 @@ pub fn failure(failure: &Failure, terminal: Terminal) {
 
 pub fn clean_lines(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use federation_client::display::age;
-
-    use super::*;
-
-    const PLAIN: Terminal = Terminal { is_stdout: false, is_stderr: false, is_coloured: false };
-
-    struct Pet(&'static str, u64);
-
-    impl Listed for Pet {
-        const KIND: &'static str = "Pet";
-        const HEADERS: &'static [&'static str] = &["NAME", "AGE"];
-        const WIDE_HEADERS: &'static [&'static str] = &["AGE"];
-        fn row(&self, now: Timestamp) -> Vec<Item> {
-            vec![Item::of(self.0), Item::with(CellStyle::Good, age(Timestamp(self.1), now))]
-        }
-        fn name(&self) -> String {
-            self.0.into()
-        }
-        fn json(&self) -> Value {
-            serde_json::json!({ "name": self.0 })
-        }
-    }
-
-    fn table(is_coloured: bool, no_headers: bool) -> String {
-        let format = FormatArgs { format: Format::Table, no_headers, is_wide: false };
-        let terminal = Terminal { is_coloured, ..PLAIN };
-        let pets = [Pet("cat", 1_000), Pet("tortoise\u{1b}[2J", 0)];
-        Output::new(format, terminal, Timestamp(62_000)).table_text(&pets)
-    }
-
-    #[test]
-    fn a_table_has_no_borders_and_no_trailing_blanks() {
-        assert_eq!(
-            table(false, false),
-            "NAME          AGE\ncat           1m01s\ntortoise [2J  -\n"
-        );
-        assert_eq!(table(false, true).lines().count(), 2);
-    }
-
-    #[test]
-    fn a_narrow_terminal_loses_columns_before_text_is_wrapped() {
-        let output = Output::new(FormatArgs::TABLE, PLAIN, Timestamp(62_000));
-        let pets = [Pet("giant tortoise", 1_000)];
-        assert_eq!(output.table_within(&pets, Some(21)), output.table_within(&pets, None));
-        assert_eq!(output.table_within(&pets, Some(20)), "NAME\ngiant tortoise\n");
-        assert_eq!(output.table_within(&pets, Some(10)), "NAME\ngiant\ntortoise\n");
-    }
-
-    #[test]
-    fn colour_is_used_only_when_asked_for() {
-        assert!(table(true, true).contains("\u{1b}["));
-        assert!(!table(false, true).contains('\u{1b}'));
-    }
 }

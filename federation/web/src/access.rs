@@ -32,7 +32,7 @@ const CONNECT_SPAN: Millis = Millis(2_000);
 const ANALYSES_MAX: usize = 2;
 /// Most open requests and streams of one token, so that it cannot take its tenant's whole share.
 const CALLER_REQUESTS_MAX: usize = 256;
-const SHARED_HINT: &str = "send `Authorization: Bearer TOKEN`; create a token on the page under Tokens, or with `federation token create`";
+const SHARED_HINT: &str = "send `Authorization: Bearer TOKEN`; create a token on the page under Tokens, or with `federation token add`";
 
 pub(crate) struct SiteAccess {
     pub(crate) limits: ServerLimits,

@@ -472,7 +472,7 @@ fn run_hollow(args: HollowArgs) -> Result<(), Fault> {
     abort_on_panic();
     let token = token(args.token_file.as_deref())?.ok_or_else(|| {
         Fault::new(FaultCode::InvalidArgument, "hollow nodes need a token").with_hint(format!(
-            "make one with `federation node enroll '{}'`, and name it with --token-file",
+            "make one with `federation node add '{}'`, and name it with --token-file",
             args.nodes
         ))
     })?;

@@ -230,7 +230,7 @@ async fn configure(env: &Env, data_dir: &DataDir, options: &AgentOptions) -> Res
         (None, None) => {
             let message = format!("{} is not enrolled", data_dir.path.display());
             return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(
-                "give a token from `federation node enroll NODE`, in SPILLWAY_ENROL_TOKEN or \
+                "give a token from `federation node add NODE`, in SPILLWAY_ENROL_TOKEN or \
                  with --token-file",
             ));
         }

@@ -19,6 +19,7 @@ use super::user::with_upgrade_hint;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ApiTokenCommand {
     /// Print a token that acts as you, for SPILLWAY_TOKEN and the HTTP API
+    #[command(name = "add")]
     Create {
         /// A name that reminds you of its purpose, such as `notebook`
         name: Option<String>,
@@ -32,10 +33,9 @@ pub(crate) enum ApiTokenCommand {
         format: FormatArgs,
     },
     /// List your tokens, without their secrets
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Revoke a token, and the tokens that were created with it. Its jobs continue
-    #[command(visible_alias = "revoke", alias = "remove", alias = "delete")]
+    #[command(alias = "revoke")]
     Rm {
         /// The token's name or id, as `federation token ls` lists it
         name: String,

@@ -28,7 +28,6 @@ const VERIFY_TIMEOUT: Millis = Millis(60_000);
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
     /// List audit entries, oldest first
-    #[command(visible_alias = "list")]
     Ls(AuditListArgs),
     /// Verify that each controller's copy of the audit log is complete and unmodified
     Verify(FormatArgs),

@@ -196,7 +196,7 @@ async fn with_reusable_token(app: &App, text: &str) -> Result<Target, Fault> {
     }
     let token = Token::parse_as(TokenKind::Reusable, text).map_err(|error| {
         Fault::new(FaultCode::TokenInvalid, format!("{TOKEN_VARIABLE}: {error}"))
-            .with_hint("`federation token create` prints one")
+            .with_hint("`federation token add` prints one")
     })?;
     let global = app.global();
     check_servers(&global.server)

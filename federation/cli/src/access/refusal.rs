@@ -13,7 +13,7 @@ use specs::wire::permission::Permission;
 const MAIN_METHODS: &[(&str, Method)] = &[
     ("controller add", Method::ControllerAdd),
     ("controller replace", Method::ControllerAdd),
-    ("controller remove", Method::ControllerRemove),
+    ("controller rm", Method::ControllerRemove),
     ("upgrade finalize", Method::UpgradeFinalize),
     ("authority status", Method::AuthorityStatus),
     ("authority prepare", Method::AuthorityPrepare),
@@ -34,8 +34,8 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("data share", Method::DataChange),
     ("data unshare", Method::DataChange),
     ("data rm", Method::DataDelete),
-    ("site data add", Method::DataSetSet),
-    ("site data rm", Method::DataSetRemove),
+    ("site residency add", Method::DataSetSet),
+    ("site residency rm", Method::DataSetRemove),
     ("site link rm", Method::LinkSet),
     ("node drain", Method::NodeDrain),
     ("node resume", Method::NodeDrain),
@@ -45,10 +45,10 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("node fence", Method::NodeFence),
     ("node burn-in start", Method::BurnInStart),
     ("node token rm", Method::TokenRemove),
-    ("store endpoint add", Method::EndpointAdd),
-    ("store endpoint ls", Method::EndpointList),
-    ("store endpoint rm", Method::EndpointRemove),
-    ("store enroll", Method::StoreEnrol),
+    ("store s3 add", Method::EndpointAdd),
+    ("store s3 ls", Method::EndpointList),
+    ("store s3 rm", Method::EndpointRemove),
+    ("store add", Method::StoreEnrol),
     ("store serve", Method::StoreEnrol),
     ("store ls", Method::StoreList),
     ("store recovered ls", Method::RecoveredList),
@@ -65,10 +65,11 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("usage credit waive", Method::CreditEnter),
     ("usage credit reverse", Method::CreditEnter),
     ("usage credit ls", Method::CreditList),
-    ("quota set", Method::QuotaSet),
-    ("quota rm", Method::QuotaRemove),
-    ("reservation create", Method::ReservationMake),
-    ("reservation delete", Method::ReservationEnd),
+    ("account add", Method::QuotaSet),
+    ("account set", Method::QuotaSet),
+    ("account rm", Method::QuotaRemove),
+    ("reservation add", Method::ReservationMake),
+    ("reservation rm", Method::ReservationEnd),
     ("job run", Method::JobSubmit),
     ("job rerun", Method::JobSubmit),
     ("job restart", Method::JobRestart),
@@ -115,7 +116,8 @@ pub(crate) fn name_method(failure: Failure, main: Method) -> Failure {
 }
 
 fn main_method(commands: Command) -> Option<Method> {
-    let matches = commands.ignore_errors(true).try_get_matches_from(env::args_os()).ok()?;
+    let line = crate::help::spellings::expand_short_command(env::args_os().collect());
+    let matches = commands.ignore_errors(true).try_get_matches_from(line).ok()?;
     let levels = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand());
     let command = levels.map(|(name, _)| name).collect::<Vec<_>>().join(" ");
     MAIN_METHODS.iter().find(|(name, _)| *name == command).map(|(_, method)| *method)

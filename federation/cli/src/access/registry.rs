@@ -24,7 +24,6 @@ pub(crate) enum RegistryCommand {
     /// Store a login for the jobs of an account and its subaccounts; the password is read from stdin
     Login(RegistryLoginArgs),
     /// List the stored logins, without their passwords
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Remove a login
     Logout(RegistryLoginName),

@@ -24,10 +24,8 @@ const FEATURE: &str = "a secret";
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretCommand {
     /// Create or change a secret for the jobs of an account and its subaccounts; the value is read from stdin
-    #[command(alias = "create")]
     Set(SecretSetArgs),
     /// List the secrets, without their values
-    #[command(visible_alias = "list")]
     Ls {
         /// Only the secrets of this account, its subaccounts and the accounts above it
         #[arg(long, short = 'A')]
@@ -36,7 +34,6 @@ pub(crate) enum SecretCommand {
         format: FormatArgs,
     },
     /// Remove a secret. Running jobs keep it, and queued jobs wait until it is set again
-    #[command(visible_alias = "delete", alias = "remove")]
     Rm(SecretArgs),
 }
 

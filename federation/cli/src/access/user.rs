@@ -180,7 +180,7 @@ pub(super) fn without_repeats(accounts: Vec<AccountId>) -> Vec<AccountId> {
 fn note_new_accounts(accounts: &[AccountId]) {
     for account in accounts {
         note(&format!(
-            "the account {account} is new and has no limit: `federation quota set {account} --max N`"
+            "the account {account} is new and has no limit: `federation account set {account} --max N`"
         ));
     }
 }

@@ -16,7 +16,6 @@ pub(crate) enum UserCommand {
     /// Add a user, and print its one-time login token
     Add(UserAddArgs),
     /// List the users
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Show a user's role, accounts, keys and tokens
     Show {
@@ -28,7 +27,6 @@ pub(crate) enum UserCommand {
     /// Change a user's role, accounts, expiry, address or Unix name; it applies to the next request
     Set(UserSetArgs),
     /// Remove a user and revoke all its keys, or revoke one of them
-    #[command(visible_alias = "remove")]
     Rm(UserRemoveArgs),
     /// Print a one-time login token for another machine, or a reusable token for automation
     Token(UserTokenArgs),

@@ -188,6 +188,7 @@ pub(crate) fn run(app: &App, command: ContextCommand) -> Outcome<()> {
             Ok(())
         }
         ContextCommand::Add { name, dir } => add(app, name, &dir),
+        ContextCommand::Rm { name } => remove(&path, &name),
         ContextCommand::Set { name } => {
             let servers = app.global().server.clone();
             check_servers(&servers)?;
@@ -229,6 +230,17 @@ pub(crate) fn run(app: &App, command: ContextCommand) -> Outcome<()> {
             })
         }
     }
+}
+
+/// The credentials may be the only ones of the site's administrator, so they are not deleted.
+fn remove(path: &Path, name: &str) -> Outcome<()> {
+    let credentials = Config::load(path)?.pick(Some(name))?.1.credentials.clone();
+    Config::change(path, |config| {
+        config.contexts.remove(name);
+        config.current.take_if(|current| current == name);
+    })?;
+    note(&format!("context {name} is removed; its credentials stay in {}", credentials.display()));
+    Ok(())
 }
 
 struct ContextRow {
@@ -281,7 +293,6 @@ impl Listed for ContextRow {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
     /// List the contexts: the saved addresses and credentials of sites
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Switch to another context
     Use { name: String },
@@ -298,6 +309,8 @@ pub(crate) enum ContextCommand {
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
     },
+    /// Forget a context; its credentials stay valid and on disk
+    Rm { name: String },
     /// Show the current context
     Show(FormatArgs),
 }

@@ -38,6 +38,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::SlurmCommands { .. }
         | Command::Version(_) => false,
         Command::Controller(_)
+        | Command::Status(_)
         | Command::Backup(_)
         | Command::Doctor(_)
         | Command::Upgrade(_)

@@ -390,7 +390,7 @@ fn note_next_steps(
     if !old_addresses.contains(&done.address) {
         note(&format!(
             "agents know only the old addresses, and need a new token to find {}: run `federation \
-             node enroll NODE`, then start the agent with it",
+             node add NODE`, then start the agent with it",
             done.address
         ));
     }

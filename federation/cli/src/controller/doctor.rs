@@ -66,9 +66,15 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
             }
             Err(failure) => {
                 let mut findings = Findings::of("site");
-                let advice =
-                    "start a majority of the controllers; see the log of `federation serve`";
-                findings.bad("group", failure.message(), advice);
+                match app.target() {
+                    Err(Failure::Fault { fault, .. }) => {
+                        findings.bad("context", &fault.message, &fault.hint)
+                    }
+                    Ok(_) | Err(_) => {
+                        let advice = "start a majority of the controllers; see the log of `federation serve`";
+                        findings.bad("group", failure.message(), advice);
+                    }
+                }
                 found.extend(findings.found);
             }
         }
@@ -162,7 +168,7 @@ async fn budgets(app: &App) -> Vec<Finding> {
             budget.limits_text()
         );
         let mut advice =
-            format!("its jobs wait for a larger budget from `federation quota set {account}`");
+            format!("its jobs wait for a larger budget from `federation account set {account}`");
         if !budget.is_hard {
             advice += "; `--budget-mode stop` would also stop the running ones";
         }

@@ -103,7 +103,7 @@ async fn add(
     let mut adoption = store_args.adopt(env, &adopter, old).map_err(|failure| {
         failure.with_hint(format!(
             "correct that, and repeat the same command; for another directory, first run \
-             `federation controller remove {}`",
+             `federation controller rm {}`",
             added.id
         ))
     })?;
@@ -196,7 +196,7 @@ async fn resume_pending(client: &mut Client, dir: &Path, address: &str) -> Outco
         let message =
             format!("an interrupted command added {id} at {pending} for {}", dir.display());
         return Err(Failure::new(FaultCode::Conflict, message).with_hint(format!(
-            "repeat it with that address, or run `federation controller remove {id}` first"
+            "repeat it with that address, or run `federation controller rm {id}` first"
         )));
     }
     federation_controller::discard_member(dir).map_err(refused)?;
@@ -333,7 +333,6 @@ pub(crate) enum ControllerCommand {
         store: AdoptionArgs,
     },
     /// List the controllers and their status
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Set up a replacement for a failed controller, at the same address or another. The old one is
     /// removed when the new one becomes a voter, or at once if they share an address
@@ -350,7 +349,7 @@ pub(crate) enum ControllerCommand {
         store: AdoptionArgs,
     },
     /// Remove a controller and its built-in store; refused if the others would have no quorum
-    #[command(visible_alias = "rm")]
+    #[command(name = "rm")]
     Remove {
         id: ControllerId,
         /// Remove it even if this loses files that only its built-in store has

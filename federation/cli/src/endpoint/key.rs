@@ -19,7 +19,6 @@ use specs::wire::method::rpc;
 #[derive(Debug, Subcommand)]
 pub(crate) enum EndpointKeyCommand {
     /// Print a key that reaches your jobs at one address, such as the API key of an OpenAI client
-    #[command(visible_alias = "create")]
     Add {
         /// The name that the jobs have in --expose
         endpoint: ExposedName,
@@ -36,7 +35,6 @@ pub(crate) enum EndpointKeyCommand {
         format: FormatArgs,
     },
     /// List the keys of your accounts, without their secrets
-    #[command(visible_alias = "list")]
     Ls {
         /// Only the keys for this exposed name
         endpoint: Option<ExposedName>,
@@ -47,7 +45,7 @@ pub(crate) enum EndpointKeyCommand {
         format: FormatArgs,
     },
     /// Revoke a key, and abort its open requests
-    #[command(visible_alias = "revoke", alias = "remove", alias = "delete")]
+    #[command(alias = "revoke")]
     Rm {
         /// The key's name or id, as `federation endpoint key ls` lists it
         key: String,

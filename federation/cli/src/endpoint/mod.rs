@@ -17,7 +17,6 @@ const NO_URL: &str = "none until `federation web` runs, on your machine or with 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ExposedCommand {
     /// List the endpoints of jobs that have not ended
-    #[command(visible_alias = "list")]
     Ls {
         /// Only the endpoints of this account and its subaccounts
         #[arg(long, short = 'A')]

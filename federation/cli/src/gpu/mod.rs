@@ -106,7 +106,6 @@ async fn withhold(app: &App, node: NodeId, index: GpuIndex, why: Option<String>)
 #[derive(Debug, Subcommand)]
 pub(crate) enum GpuCommand {
     /// List the GPUs
-    #[command(visible_alias = "list")]
     Ls {
         /// Only GPUs of one node
         #[arg(long)]

@@ -23,7 +23,7 @@ pub(crate) struct FilterArgs {
     #[arg(long, short = 'A', value_name = "ACCOUNT")]
     pub(crate) account: Option<AccountId>,
     /// Only jobs that this user submitted
-    #[arg(long, value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long = "user", short = 'u', alias = "submitter", value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) submitter: Option<String>,
 }
 
@@ -49,7 +49,8 @@ pub(crate) struct JobShowArgs {
     /// Output format
     #[arg(
         short = 'o',
-        long = "output",
+        long = "format",
+        alias = "output",
         value_enum,
         default_value = "table",
         value_name = "FORMAT"
@@ -104,7 +105,8 @@ pub(crate) struct JobCheckArgs {
     /// Output format
     #[arg(
         short = 'o',
-        long = "output",
+        long = "format",
+        alias = "output",
         value_enum,
         default_value = "table",
         value_name = "FORMAT"

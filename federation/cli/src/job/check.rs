@@ -54,7 +54,7 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
             (None, _) | (_, Err(_)) => None,
         };
         if let Some(Ok(checked)) = &response {
-            print_answer(args.format, &input.spec, checked)?;
+            print_answer(app, args.format, &input.spec, checked)?;
         }
         print(args.format, input)?;
         print_notes(input);
@@ -109,10 +109,16 @@ fn separator(format: CheckFormat) -> &'static str {
 }
 
 /// Prints the line that says when and where the job would start.
-fn print_answer(format: CheckFormat, spec: &JobSpec, checked: &JobChecked) -> Outcome<()> {
+fn print_answer(
+    app: &App,
+    format: CheckFormat,
+    spec: &JobSpec,
+    checked: &JobChecked,
+) -> Outcome<()> {
     let Some(line) = check_answer(spec, checked) else { return Ok(()) };
     if let CheckFormat::Table = format {
-        return output::line(&output::clean_lines(&line), "\n\n");
+        app.output(FormatArgs::TABLE).headline(&line)?;
+        return output::line("", "\n");
     }
     note(&line);
     Ok(())

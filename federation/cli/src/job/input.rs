@@ -1,7 +1,7 @@
 //! The operands of `job run` and `job check`: job files, or one script or command with its
 //! arguments.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -92,7 +92,7 @@ pub(crate) fn mark_operands(mut line: Vec<OsString>) -> Vec<OsString> {
         }
         return line;
     }
-    if is_script_file(path) {
+    if is_script_file(path) || interpreter_of(path).is_some() {
         line.insert(first, "--".into());
     }
     line
@@ -139,18 +139,61 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags, now: Timestamp) -> V
             Ok(text) if index == 0 && is_script(&text, &name) => {
                 return vec![from_script(file, &text, &operands[1..], flags, now)];
             }
+            Ok(text)
+                if index == 0
+                    && let Some(interpreter) = interpreter_of(&file) =>
+            {
+                let Ok(input) = from_job_file(file, &text, flags) else {
+                    return vec![Err(lacks_interpreter(interpreter, operands, flags))];
+                };
+                Ok(input)
+            }
             Ok(text) => from_job_file(file, &text, flags),
             Err(failure) if index > 0 && is_program(&file) => {
                 Err(failure.with_hint("pass either job files or a command, not both"))
             }
-            Err(failure) if is_program(&file) => Err(failure.with_hint(format!(
-                "to run it as a command on the nodes, put `--` before it: `federation job run -- {name} …`"
-            ))),
+            Err(failure) if is_program(&file) => {
+                let line = corrected_line(None, operands, flags);
+                let hint =
+                    format!("to run it as a command on the nodes, put `--` before it: `{line}`");
+                return vec![Err(failure.with_hint(hint))];
+            }
             Err(failure) => Err(failure),
         };
         inputs.push(input);
     }
     inputs
+}
+
+fn interpreter_of(path: &Path) -> Option<&'static str> {
+    jobfile::interpreter_of(path.to_str()?).filter(|_| path.is_file())
+}
+
+fn lacks_interpreter(interpreter: &str, operands: &[OsString], flags: &JobFlags) -> Failure {
+    let name = operands[0].display();
+    let line = corrected_line(Some(interpreter), operands, flags);
+    Failure::usage(format!("{name} is a program without a `#!` line, not a job file"))
+        .with_hint(format!("to run it with {interpreter}: {line}"))
+}
+
+/// The command line of this process, changed so that it runs the operands as a command. It uploads
+/// the current folder if the command names a file in it.
+fn corrected_line(interpreter: Option<&str>, operands: &[OsString], flags: &JobFlags) -> String {
+    let typed: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let before = typed.strip_suffix(operands).unwrap_or_default();
+    let mut words: Vec<&OsStr> = before.iter().map(OsString::as_os_str).collect();
+    words.pop_if(|last| *last == "--");
+    if words.is_empty() {
+        words.push("run".as_ref());
+    }
+    let has_file = operands.iter().map(Path::new).any(|path| path.is_relative() && path.is_file());
+    if has_file && !flags.has_own_folder() {
+        words.extend(["--upload", "."].map(OsStr::new));
+    }
+    words.extend(["--"].into_iter().chain(interpreter).map(OsStr::new));
+    words.extend(operands.iter().map(OsString::as_os_str));
+    let quoted = words.iter().map(|word| specs::shell::quoted(&word.to_string_lossy()));
+    format!("federation {}", quoted.collect::<Vec<String>>().join(" "))
 }
 
 /// The job that a job file, given as a tree, and the flags describe.

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use federation_client::Client;
+use federation_client::documents::job::with_numbers;
 use federation_client::documents::to_json;
 use federation_client::jobs::cursor::Cursor;
 use federation_client::jobs::list::{ListQuery, cursor, document, read};
@@ -10,8 +11,9 @@ use federation_terminal::error::{Failure, Outcome};
 use federation_terminal::options::{Format, FormatArgs};
 use federation_terminal::output::{self, Output, TerminalSize, note};
 use specs::unit::Millis;
-use specs::wire::client::JobView;
+use specs::wire::client::{Empty, JobView, JobViews};
 use specs::wire::listing::JobFilter;
+use specs::wire::method::rpc;
 
 use super::args::FilterArgs;
 
@@ -24,12 +26,15 @@ const TERMINAL_LIMIT: u32 = 500;
 
 pub(crate) async fn run(app: &App, args: JobListArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let filter = args.filter.into_filter();
+    let mut filter = args.filter.into_filter();
+    if args.me {
+        filter.submitter = client.call(rpc::UserWhoami, &Empty {}).await?.user.to_string();
+    }
     let is_filtered = filter != JobFilter::default();
     // Some states apply only to jobs that have ended.
     let active_only = !args.all && filter.states.is_empty();
     let output = app.output(args.format);
-    let is_interactive = output.terminal().is_stdout && output.format() == Format::Table;
+    let is_interactive = output.is_interactive();
     let folded = !args.each && is_interactive;
     // Scripts assume that a job missing from the list has ended, so their default is no limit.
     let limit = args.limit.unwrap_or(if is_interactive { TERMINAL_LIMIT } else { 0 });
@@ -47,7 +52,7 @@ pub(crate) async fn run(app: &App, args: JobListArgs) -> Outcome<()> {
             outcome => outcome,
         };
     }
-    let views = read(&mut client, &query).await?;
+    let views = read_for(output, &mut client, &query).await?;
     if output.format() == Format::Json {
         let body = to_json(document(&mut client, &query, &views).await?);
         output.as_of(client.close().await).document_as_of("JobList", body, Some(views.revision))?;
@@ -76,13 +81,22 @@ pub(crate) async fn run(app: &App, args: JobListArgs) -> Outcome<()> {
     Ok(())
 }
 
+/// On a terminal, reasons name other jobs by their numbers.
+async fn read_for(output: Output, client: &mut Client, query: &ListQuery) -> Outcome<JobViews> {
+    let mut views = read(client, query).await?;
+    for job in views.jobs.iter_mut().filter(|_| output.is_interactive()) {
+        job.reason = with_numbers(&job.reason, job);
+    }
+    Ok(views)
+}
+
 /// Prints the listing whenever it changes: in place on a terminal, otherwise as one line of JSON or
 /// as another table.
 async fn watch(client: &mut Client, query: &ListQuery, output: Output) -> Outcome<()> {
     let mut last: Option<Vec<JobView>> = None;
-    let redraws = output.terminal().is_stdout && output.format() == Format::Table;
+    let redraws = output.is_interactive();
     loop {
-        let views = read(client, query).await?;
+        let views = read_for(output, client, query).await?;
         let is_changed = last.as_ref().is_none_or(|before| *before != views.jobs);
         let now = client.env().clock.wall();
         match output.format() {
@@ -122,6 +136,9 @@ pub(crate) struct JobListArgs {
     /// Include jobs that have ended
     #[arg(long, short)]
     pub(crate) all: bool,
+    /// Only your own jobs
+    #[arg(long, conflicts_with = "submitter")]
+    pub(crate) me: bool,
     /// List archived jobs, newest first
     #[arg(long, conflicts_with_all = ["all", "watch"])]
     pub(crate) archived: bool,

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use federation_client::Client;
+use federation_client::documents::job::listed_name;
 use federation_client::jobs::logs::LogStreams;
 use federation_client::jobs::logs::follow::Follower;
 use federation_client::jobs::logs::{self, Selection, Tasks, one_of};
@@ -9,7 +10,7 @@ use federation_client::jobs::show::select;
 use federation_client::jobs::wait::{CompletedJobs, find};
 use federation_terminal::app::App;
 use federation_terminal::error::Outcome;
-use federation_terminal::output::Console;
+use federation_terminal::output::{Console, note};
 use specs::id::{Epoch, JobId};
 use specs::unit::Instant;
 use specs::wire::agent::LogStream;
@@ -25,11 +26,19 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Outcome<()> {
         return follow(app, &args, selection).await;
     }
     let mut client = app.client()?;
-    let view = one_of(select(&mut client, &args.job).await?, args.index, &args.job)?;
-    if args.all_attempts {
-        logs::read_earlier(&mut client, &mut Console, &view, selection).await?;
+    let mut views = select(&mut client, &args.job).await?;
+    if args.index.is_some() {
+        views = vec![one_of(views, args.index, &args.job)?];
     }
-    logs::read(&mut client, &mut Console, &view, selection, args.epoch.map(Epoch)).await?;
+    for view in &views {
+        if views.len() > 1 {
+            note(&format!("==> {} <==", listed_name(view)));
+        }
+        if args.all_attempts {
+            logs::read_earlier(&mut client, &mut Console, view, selection).await?;
+        }
+        logs::read(&mut client, &mut Console, view, selection, args.epoch.map(Epoch)).await?;
+    }
     client.close().await;
     Ok(())
 }
@@ -95,9 +104,9 @@ pub(crate) struct LogsArgs {
     #[arg(long, default_value = "0", value_name = "N|all")]
     pub(crate) task: Tasks,
     /// Print only the last N lines of each output
-    #[arg(long, value_name = "N")]
+    #[arg(long, short = 'n', value_name = "N")]
     pub(crate) tail: Option<u32>,
-    /// Which element of an array
+    /// Which element of an array [default without --follow: each in turn]
     #[arg(long, value_name = "N")]
     pub(crate) index: Option<u32>,
     /// Which attempt of a restarted job, as in the column EPOCH of `job show` [default: the last]

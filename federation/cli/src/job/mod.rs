@@ -81,17 +81,16 @@ federation job run [OPTIONS] -- <COMMAND> [ARG]...
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
     /// Submit a command, a script or job files
-    #[command(visible_alias = "submit", override_usage = RUN_USAGE)]
+    #[command(alias = "submit", override_usage = RUN_USAGE)]
     Run(Box<RunArgs>),
     /// Submit a job again, with its command and environment
     Rerun(Box<JobRerunArgs>),
     /// Validate job files or a script, and show where the jobs could run; submits nothing
     Check(Box<JobCheckArgs>),
     /// List jobs, oldest first
-    #[command(visible_alias = "list")]
     Ls(JobListArgs),
     /// Show a job's request, state and attempts, or the elements of an array
-    #[command(alias = "get")]
+    #[command(alias = "status")]
     Show(JobShowArgs),
     /// Print the id, state and exit code of jobs; waits while the controllers are unavailable
     State(JobStateArgs),
@@ -119,7 +118,7 @@ pub(crate) enum JobCommand {
         format: FormatArgs,
     },
     /// Cancel jobs
-    #[command(alias = "stop")]
+    #[command(aliases = ["stop", "kill"])]
     Cancel(JobCancelArgs),
     /// Stop a job's attempt with notice, and start the next from its checkpoint
     Restart(restart::RestartArgs),

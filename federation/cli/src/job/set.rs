@@ -3,6 +3,7 @@
 use clap::{ArgGroup, Args};
 use federation_client::display::span;
 use federation_client::documents::job::name;
+use federation_client::jobs::flags::parse_time;
 use federation_terminal::app::App;
 use federation_terminal::error::Outcome;
 use federation_terminal::options::{FormatArgs, parse_span};
@@ -18,7 +19,7 @@ pub(crate) struct SetArgs {
     /// A job name, number, id or id prefix
     job: String,
     /// Stop the job after this long, counted from its start: `90m`, `3d`, or `none`
-    #[arg(long, visible_alias = "time", value_parser = parse_limit, value_name = "SPAN", group = "changes")]
+    #[arg(long = "time", short = 't', alias = "time-limit", value_parser = parse_limit, value_name = "SPAN", group = "changes")]
     time_limit: Option<Millis>,
     /// The priority of a queued job, from 0 to 100 and within its account's limit
     #[arg(long, value_name = "N", group = "changes")]
@@ -29,7 +30,8 @@ pub(crate) struct SetArgs {
 
 /// Zero stands for no limit.
 fn parse_limit(text: &str) -> Result<Millis, String> {
-    match text {
+    let Ok(text) = parse_time(text);
+    match text.as_str() {
         "none" => Ok(Millis::ZERO),
         text => match parse_span(text)? {
             Millis::ZERO => Err("0 would stop the job at once; write `none` for no limit".into()),

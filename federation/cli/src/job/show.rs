@@ -1,7 +1,7 @@
 //! `federation job show`, and the lookup of jobs by id, id prefix or name.
 
 use federation_client::display::{self, joined, moment};
-use federation_client::documents::job::{self, cause_text, host_text, name, state_text};
+use federation_client::documents::job::{self, cause_text, host_text, name, number, state_text};
 use federation_client::documents::job_file::{EnvValues, job_file_text};
 use federation_client::documents::{Listed, bucket, job_files, to_json};
 use federation_client::jobs::lookup::lookup_fault;
@@ -163,6 +163,7 @@ pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
     let spec = &job.spec;
     let mut details = vec![
         ("Id", job.id.to_string()),
+        ("Number", number(job).map(|number| number.to_string()).unwrap_or_default()),
         ("Name", name(job)),
         ("State", state_text(job)),
         ("Reason", job.reason.clone()),

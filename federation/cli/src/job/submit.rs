@@ -108,7 +108,6 @@ pub(crate) async fn submit(
         return Err(Failure::internal("the answer names no job"));
     };
     if args.follow {
-        note(&format!("submitted {first}"));
         let client = client.within(federation_client::BUDGET);
         let ends = logs::follow_to_end(app, begun, client, first).await?;
         let Some(ends) = ends else { return Ok(()) };
@@ -118,9 +117,6 @@ pub(crate) async fn submit(
     if !args.waits() {
         client.close().await;
         return Ok(());
-    }
-    for id in &ids {
-        note(&format!("submitted {id}"));
     }
     let mut client = client.within(federation_client::BUDGET);
     let resume = format!("federation job wait {first}");
@@ -214,7 +210,9 @@ async fn submit_one(
     if !remarks.is_empty() {
         note(&format!("note: {}", remarks.join("; ")));
     }
-    if !args.waits() && !args.follow {
+    if args.waits() || args.follow {
+        note_submitted(output, &done);
+    } else {
         print_submitted(output, &request, &done).map_err(|failure| unprinted(failure, &request))?;
     }
     Ok(done.jobs)
@@ -250,6 +248,8 @@ async fn submit_many(
     let results: Vec<_> = requests.into_iter().map(|it| it.request).zip(outcomes).collect();
     if !args.wait || results.iter().any(|(_, outcome)| outcome.is_err()) {
         print_all(output, &files, &results)?;
+    } else {
+        results.iter().flat_map(|(_, done)| done).for_each(|done| note_submitted(output, done));
     }
     let all = results.into_iter().map(|(_, outcome)| outcome.map(|done| done.jobs));
     Ok(all.collect::<ClientResult<Vec<_>>>()?.concat())
@@ -267,19 +267,33 @@ fn unprinted(failure: Failure, request: &RequestId) -> Failure {
         .with_request(request.as_str())
 }
 
+/// A person gets the number of a job or an array. A script gets each id.
+fn names(done: &JobSubmitted, is_terminal: bool) -> Vec<String> {
+    if is_terminal && done.script_number != 0 {
+        return vec![done.script_number.to_string()];
+    }
+    done.jobs.iter().map(ToString::to_string).collect()
+}
+
+fn note_submitted(output: Output, done: &JobSubmitted) {
+    for name in names(done, output.terminal().is_stderr) {
+        note(&format!("submitted {name}"));
+    }
+}
+
 fn print_submitted(output: Output, request: &RequestId, done: &JobSubmitted) -> Outcome<()> {
     match output.format() {
         Format::Json => {
             output.document("JobSubmitted", to_json(JobSubmittedDocument::new(request, done)))
         }
         Format::Table | Format::Name => {
-            let lines: String = done.jobs.iter().map(|id| format!("{id}\n")).collect();
-            output::line(&lines, "")?;
+            let names = names(done, output.is_interactive());
+            output::line(&names.join("\n"), "\n")?;
             if done.repeated {
                 note("this request was already accepted; nothing new was submitted");
             }
-            if let ([id], Format::Table) = (done.jobs.as_slice(), output.format()) {
-                note(&format!("follow it with: federation job logs -f {id}"));
+            if done.jobs.len() == 1 && output.format() == Format::Table {
+                note(&format!("follow it with: federation job logs -f {}", names[0]));
             }
             Ok(())
         }
@@ -298,7 +312,7 @@ fn print_all(
         let file = file.to_string_lossy();
         match outcome {
             Ok(done) => {
-                lines.extend(done.jobs.iter().map(|id| format!("{id}\n")));
+                lines.extend(names(done, output.is_interactive()).into_iter().map(|it| it + "\n"));
                 let mut item = to_json(JobSubmittedDocument::new(request, done));
                 item["file"] = json!(file);
                 items.push(item);

@@ -102,7 +102,7 @@ fn note_foreign_exit_code(why: &str) {
 /// Prints how the jobs ended, and exits with the code of the first that failed.
 pub(crate) fn conclude(output: Output, ends: &CompletedJobs) -> Outcome<()> {
     match ends.jobs.as_slice() {
-        [job] => output.one(job, None, || details(job))?,
+        [job] if !output.is_interactive() => output.one(job, None, || details(job))?,
         jobs => output.list(jobs, None)?,
     }
     exit_as(ends)

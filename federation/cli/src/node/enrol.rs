@@ -1,4 +1,4 @@
-//! `federation node enroll` and `federation node token …`.
+//! `federation node add` and `federation node token …`.
 
 use clap::Subcommand;
 use federation_client::display;
@@ -28,10 +28,8 @@ pub(crate) enum Enrolled {
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// List the valid enrolment tokens
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Revoke an enrolment token; nodes that enrolled with it stay
-    #[command(visible_alias = "remove")]
     Rm {
         /// The token's id, from `federation node token ls`
         #[arg(value_name = "ID")]

@@ -244,7 +244,6 @@ async fn site_settings(app: &App) -> Outcome<SiteSettings> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// List the nodes
-    #[command(visible_alias = "list")]
     Ls {
         /// List only nodes that are out of service: why, since when, and by whom
         #[arg(short = 'R', long)]
@@ -287,7 +286,7 @@ pub(crate) enum NodeCommand {
     },
     /// Return nodes to service after a drain or a failed network check, and cancel their reboots,
     /// as `drain --undo` does
-    #[command(visible_alias = "uncordon")]
+    #[command(alias = "uncordon")]
     Resume {
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<NodeId>,
@@ -296,7 +295,6 @@ pub(crate) enum NodeCommand {
     /// elsewhere at once
     Fence(FenceArgs),
     /// Remove a node from the site, before its machine is retired or reinstalled
-    #[command(visible_alias = "remove")]
     Rm {
         node: NodeId,
         /// Revoke the node's key at once, even if it has jobs; they are rescheduled when their
@@ -319,6 +317,7 @@ pub(crate) enum NodeCommand {
     #[command(subcommand)]
     BurnIn(BurnInCommand),
     /// Print a token with which one node, or many, can join the site
+    #[command(name = "add", aliases = ["enroll", "enrol"])]
     Enroll {
         /// A node name, or a pattern such as 'dgx[0001-1250]' or 'hall2-*'
         #[arg(value_name = "NODE", value_parser = parse_enrolled)]

@@ -1,4 +1,4 @@
-//! The budget flags of `federation quota set`.
+//! The budget flags of `federation account set`.
 
 use clap::{Args, ValueEnum};
 use federation_client::display::moment;

@@ -1,4 +1,4 @@
-//! `federation quota rm --purge`: lists what it deletes, and asks before it deletes files.
+//! `federation account rm --purge`: lists what it deletes, and asks before it deletes files.
 
 use federation_client::Client;
 use federation_client::display::joined;

@@ -11,7 +11,6 @@ use specs::wire::client::Period;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReservationCommand {
     /// List the reservations with their accounts, GPUs, times and use
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Show a reservation, its nodes, and the jobs of other accounts that still run on them
     Show {
@@ -20,9 +19,10 @@ pub(crate) enum ReservationCommand {
         format: FormatArgs,
     },
     /// Reserve a number of GPUs, or named nodes, for an account and its subaccounts
+    #[command(name = "add")]
     Create(Box<CreateArgs>),
     /// Delete a current or future reservation; running jobs continue
-    #[command(visible_alias = "rm")]
+    #[command(name = "rm")]
     Delete { name: ReservationName },
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_parser = parse_gpus, value_name = "GPUS", required_unless_present = "node")]
     pub(crate) gpus: Option<GpuCount>,
     /// The GPU class to reserve [default: any]
-    #[arg(long, value_name = "CLASS")]
+    #[arg(long = "model", alias = "class", value_name = "MODEL")]
     pub(crate) class: Option<GpuClass>,
     /// Reserve this node; may be repeated
     #[arg(long, value_name = "NODE", conflicts_with = "gpus")]

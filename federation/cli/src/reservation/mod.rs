@@ -169,7 +169,7 @@ async fn warn_if_unknown(client: &mut Client, account: &AccountId) {
     let request = QuotaListRequest { with_guests: false };
     let Ok(views) = client.call(rpc::QuotaList, &request).await else { return };
     if !views.quotas.iter().any(|view| account.is_within(&view.account)) {
-        note(&format!("note: there is no account {account} yet; see `federation quota ls`"));
+        note(&format!("note: there is no account {account} yet; see `federation account ls`"));
     }
 }
 

@@ -83,7 +83,6 @@ fn rows(sites: &[SiteView]) -> impl Iterator<Item = CostsRow<'_>> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum CostsCommand {
     /// List the costs of each site, and their age; placement replaces `expired` ones with the median of the other sites
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Set the costs of this site; omitted costs are unchanged
     Set(CostsSetArgs),

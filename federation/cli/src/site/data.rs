@@ -1,4 +1,4 @@
-//! `federation site data`: where data sets are stored, and where they may be used.
+//! `federation site residency`: where data sets are stored, and where they may be used.
 
 use clap::{Args, Subcommand};
 use federation_client::documents::data_set::DataRow;
@@ -64,13 +64,11 @@ fn own_row<'a>(sites: &'a [SiteView], name: &DataName) -> Option<DataRow<'a>> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataCommand {
     /// List the data sets of this site and its peers
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Register a data set with its size and where it may be used; repeating the command replaces
     /// the whole entry
     Add(DataAddArgs),
     /// Unregister a data set and its residency rules; the data is not deleted
-    #[command(visible_alias = "remove")]
     Rm { name: DataName },
 }
 

@@ -21,12 +21,10 @@ use crate::gpu::classes::{ClassScope, SiteClasses};
 #[derive(Debug, Subcommand)]
 pub(crate) enum LendCommand {
     /// List the lending rules; the first that matches a peer and a GPU class applies
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Add or change a lending rule, and stop the peers' jobs that exceed its limits
     Set(LendSetArgs),
     /// Remove a lending rule, and stop the peers' jobs that exceed the next matching rule
-    #[command(visible_alias = "remove")]
     Rm(LendRuleArgs),
 }
 
@@ -35,8 +33,8 @@ pub(crate) struct LendRuleArgs {
     /// A peer site, or `all`
     #[arg(value_name = "PEER")]
     peer: SiteId,
-    /// The GPU class [default: all]
-    #[arg(long)]
+    /// The GPU model [default: all]
+    #[arg(long = "model", alias = "class", value_name = "MODEL")]
     class: Option<GpuClass>,
     /// List the peers' jobs that would be stopped, and change nothing
     #[arg(long)]

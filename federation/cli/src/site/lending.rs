@@ -55,14 +55,12 @@ async fn list_loans(app: &App, format: FormatArgs) -> Outcome<()> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ListCommand {
     /// List the GPUs that this site and its peers have set aside for each other
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LoanCommand {
     /// List the jobs that run on GPUs borrowed from or lent to a peer
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Take GPUs back: stop peers' jobs at this site, even protected ones; each gets its grace
     /// period, and its home site restarts it

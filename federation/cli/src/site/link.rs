@@ -38,7 +38,6 @@ pub(crate) async fn run(app: &App, command: LinkCommand) -> Outcome<()> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum LinkCommand {
     /// List the configured link speeds to peers
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Set the speed of the link to a peer
     Set {
@@ -48,7 +47,6 @@ pub(crate) enum LinkCommand {
         speed: Link,
     },
     /// Remove the configured speed; 1 Gbit/s is then assumed
-    #[command(visible_alias = "remove")]
     Rm { peer: SiteId },
 }
 

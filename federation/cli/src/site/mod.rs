@@ -173,7 +173,6 @@ fn link_error(view: &SiteView, inbound: bool, now: Timestamp) -> String {
 #[derive(Debug, Subcommand)]
 pub(crate) enum SiteCommand {
     /// List the sites
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Show one site
     Show {
@@ -216,7 +215,7 @@ pub(crate) enum SiteCommand {
     #[command(subcommand)]
     Weights(WeightsCommand),
     /// List or register data sets, their locations and where they may be used
-    #[command(subcommand)]
+    #[command(subcommand, name = "residency", alias = "data")]
     Data(DataCommand),
     /// List or set the link speeds to peers, for estimates of transfer times
     #[command(subcommand)]

@@ -98,7 +98,7 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
     }
     pairs(&rows(&settings))?;
     if request.isolation.uids.is_some() {
-        note("accounts that have a user id keep it; `federation quota ls` lists them");
+        note("accounts that have a user id keep it; `federation account ls` lists them");
     }
     note_network_change(&request.isolation.network);
     note_terms_change(&request, &settings);

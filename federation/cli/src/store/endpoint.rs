@@ -26,10 +26,8 @@ pub(crate) enum EndpointCommand {
     /// Register an S3 server, so that jobs can name its buckets
     Add(Box<EndpointAddArgs>),
     /// List the S3 servers of the site
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Remove an S3 server; its running imports and exports stop
-    #[command(visible_alias = "remove")]
     Rm {
         /// The endpoint's name
         name: EndpointName,

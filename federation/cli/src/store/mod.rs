@@ -34,16 +34,14 @@ pub(crate) enum StoreCommand {
     /// Run a store for jobs' files; its first start enrols it through the current context
     Serve(serve::StoreServeArgs),
     /// Enrol a store through the current context, so that a service can run it without one
-    #[command(alias = "enrol")]
+    #[command(name = "add", aliases = ["enroll", "enrol"])]
     Enroll(serve::StoreIdentityArgs),
     /// List the stores of the site
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Move the files that only this store has to the others, then remove it and revoke its key
-    #[command(visible_alias = "remove")]
     Rm(StoreRemoveArgs),
     /// The S3 servers from which stores import, and to which they export
-    #[command(subcommand)]
+    #[command(subcommand, name = "s3", alias = "endpoint")]
     Endpoint(endpoint::EndpointCommand),
     /// After a restore: the results of jobs that ran after the backup
     #[command(subcommand)]

@@ -17,12 +17,10 @@ use specs::wire::method::rpc;
 #[derive(Debug, Subcommand)]
 pub(crate) enum RecoveredCommand {
     /// List them, with a row for each attempt
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Copy those of a job to this machine
     Cp(RecoveredCopyArgs),
     /// Delete those of a job
-    #[command(visible_alias = "remove")]
     Rm {
         /// The job's whole id
         job: JobId,

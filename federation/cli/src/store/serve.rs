@@ -1,4 +1,4 @@
-//! `federation store enroll` and `federation store serve`.
+//! `federation store add` and `federation store serve`.
 
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
@@ -85,7 +85,7 @@ fn parse_addresses(text: &str) -> Result<String, String> {
     specs::address::check_list(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
-/// `federation store enroll`.
+/// `federation store add`.
 pub(super) async fn enrol_only(app: &App, args: StoreIdentityArgs) -> Outcome<()> {
     let directory = StoreDirectory::open(&args.dir)?;
     let name = name_of(app, &directory, args)?;

@@ -20,7 +20,6 @@ use crate::quota::budget::parse_amount;
 #[derive(Debug, Subcommand)]
 pub(crate) enum CreditCommand {
     /// List credits, the oldest first
-    #[command(visible_alias = "list")]
     Ls {
         /// Only this account and its subaccounts
         #[arg(long)]

@@ -19,7 +19,6 @@ use crate::site::costs::parse_price;
 #[derive(Debug, Subcommand)]
 pub(crate) enum PriceCommand {
     /// List the prices; the most specific one applies: by account, then for spilled jobs, then by class
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Set prices for the attempts that are placed from now on
     Set {
@@ -30,7 +29,6 @@ pub(crate) enum PriceCommand {
         scope: PriceScopeArgs,
     },
     /// Remove one price
-    #[command(visible_alias = "remove")]
     Rm {
         /// Its GPU class; omit it to remove the price for all other classes
         class: Option<GpuClass>,

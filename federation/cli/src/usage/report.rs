@@ -40,7 +40,8 @@ pub(crate) struct UsageReportArgs {
     /// Output format
     #[arg(
         short = 'o',
-        long = "output",
+        long = "format",
+        alias = "output",
         value_enum,
         default_value = "table",
         value_name = "FORMAT"

@@ -386,6 +386,7 @@ fn an_ended_job_is_archived_with_its_output() {
     assert_eq!(listed(&site)[0]["id"], id.as_str());
     assert!(site.list(&["job", "ls"]).is_empty());
     assert_eq!(site.job(&id)["exit_code"], 0);
+    assert_eq!(site.job(&listed(&site)[0]["number"].to_string())["id"], id.as_str());
     // The node's agent has to find a controller again.
     let output = || site.run(&["job", "logs", &id]);
     await_that("its output is read", PATIENCE, || output().out == "line 1\nline 2\nline 3\n");

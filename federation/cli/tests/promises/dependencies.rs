@@ -120,7 +120,7 @@ fn dependencies_and_reservations_are_checked_at_submission() {
     site.run(&["quota", "set", "acme", "--max", "2"]).success();
     let reserved = json!({ "account": "acme", "reservation": "demo", "run": run });
     site.run(&["job", "run", &job_file(&world, "first", &reserved)]).refused(3, "not-found");
-    let create = "reservation create demo --account acme --gpus 2 --start 1h --duration 1h";
+    let create = "reservation add demo --account acme --gpus 2 --start 1h --duration 1h";
     site.run(&create.split(' ').collect::<Vec<_>>()).success();
     let first = submit(&site, "first", &reserved);
     assert_eq!(site.job(&first)["reason"], "waits for reservation demo");

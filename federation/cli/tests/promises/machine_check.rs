@@ -206,7 +206,7 @@ fn each_planted_fault_is_named_with_its_remedy_and_the_token_stays_valid() {
         check: "controllers",
         level: "bad",
         detail: "token",
-        advice: "node enroll",
+        advice: "node add",
     };
     assert_only_problem(&check(&world, ""), &removed);
 }

@@ -13,7 +13,7 @@ const MANUAL: &str = include_str!("../../../../specs/manual/reference/permission
 /// first method is the one that a refusal names. `{}` is the output of the last preparation, `{n}` a new
 /// name and `{address}` a free address. `@giga` runs a preparation at the peer.
 const COMMANDS: &str = "
-api-token.create | token create own
+api-token.create | token add own
 api-token.list | token ls
 api-token.revoke | token rm own
 audit.list | audit ls
@@ -39,8 +39,8 @@ files.remove | job files rm done
 job.set | job set busy --time-limit 2h
 job.restart | job restart busy
 job.cancel | job cancel busy
-data.set | site data add {n}
-data.remove | site data rm {n} | site data add {n}
+data.set | site residency add {n}
+data.remove | site residency rm {n} | site residency add {n}
 data.list | data ls
 data.prepare data.commit | data push job.sh acme/{n}
 data.change | data share acme/{n} beta | data push job.sh acme/{n}
@@ -83,18 +83,18 @@ secret.list | secret ls
 exposed.list | endpoint ls
 secret.set | secret set {n}
 secret.remove | secret rm {n} | secret set {n} --account acme
-reservation.end | reservation delete {n} | reservation create {n} --account acme --node b1 --start {count}h --duration 1m
-reservation.make | reservation create {n} --account acme --node b1 --start {count}h --duration 1m
+reservation.end | reservation rm {n} | reservation add {n} --account acme --node b1 --start {count}h --duration 1m
+reservation.make | reservation add {n} --account acme --node b1 --start {count}h --duration 1m
 reservation.list | reservation ls
 sso.set | sso map {n} --role viewer
 sso.show | sso show
 store.list | store ls
-endpoint.list | store endpoint ls
-endpoint.add | store endpoint add {n} --url http://{address} --country DE --bucket {n}
-endpoint.remove | store endpoint rm {n} | store endpoint add {n} --url http://{address} --country DE --bucket {n}
+endpoint.list | store s3 ls
+endpoint.add | store s3 add {n} --url http://{address} --country DE --bucket {n}
+endpoint.remove | store s3 rm {n} | store s3 add {n} --url http://{address} --country DE --bucket {n}
 recovered.list | store recovered ls
-store.enrol | store enroll --dir {n} --name {n}
-store.remove | store rm {n} --force | store enroll --dir {n} --name {n}
+store.enrol | store add --dir {n} --name {n}
+store.remove | store rm {n} --force | store add --dir {n} --name {n}
 upgrade.finalize | upgrade finalize
 upgrade.status | upgrade status
 user.add | user add {n} --role viewer
@@ -103,10 +103,10 @@ user.set | user set {n} --unix-name J_Doe | user add {n} --role viewer
 user.token | user token viewer
 user.remove | user rm {n} | user add {n} --role viewer
 user.whoami stale.read | user whoami --stale
-nodes.enroll | node enroll {n}-[1-2]
+nodes.enroll | node add {n}-[1-2]
 token.list | node token ls
-token.remove | node token rm {} | node enroll {n}-[1-2] | node token ls -o name
-node.enroll | node enroll {n}
+token.remove | node token rm {} | node add {n}-[1-2] | node token ls -o name
+node.enroll | node add {n}
 node.list | node ls
 node.check-network | node check-network b1 h1
 burn-in.start | node burn-in start h1
@@ -117,7 +117,7 @@ node.rename | node rename {node} {n} | node drain {node}
 node.clear-failures | node clear-failures b1
 node.fence | node fence {node} --is-off
 node.remove | node rm {node}
-controller.remove | controller remove {} | controller add --dir {n} --listen {address}
+controller.remove | controller rm {} | controller add --dir {n} --listen {address}
 controller.add | controller add --dir {n} --listen {address}
 ";
 /// No subcommand has one of these as its purpose, or it would disconnect the other rows' users.

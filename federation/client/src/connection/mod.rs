@@ -511,12 +511,12 @@ impl Client {
         }
         let servers = self.servers().join(", ");
         let asked = format!(
-            "tried: {servers}; if the controllers have moved, run `federation context set \
-                 --server HOST:PORT`"
+            "check that the controllers run (`federation serve`); tried: {servers}; if they have \
+             moved, run `federation context set --server HOST:PORT`"
         );
         let hint = match effect {
             Effect::Reads if method.may_be_stale() => {
-                format!("add --stale to read possibly outdated data from any controller; {asked}")
+                format!("{asked}; if only some of them run, add --stale to read outdated data")
             }
             Effect::Reads | Effect::Changes => asked,
         };

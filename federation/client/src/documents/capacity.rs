@@ -63,12 +63,12 @@ document! {
 }
 
 impl CapacityRow<'_> {
-    fn offer(&self) -> Option<&LendOffer> {
+    pub fn offer(&self) -> Option<&LendOffer> {
         self.site.offers.iter().find(|offer| offer.class == self.class.class)
     }
 
     /// `8`, or `8 (16 soon, limit 32, some for at most 2h)`.
-    fn offer_text(&self) -> Option<String> {
+    pub fn offer_text(&self) -> Option<String> {
         let OfferDocument { gpus, gpus_soon, gpus_max, nodes } = self.offer()?.into();
         let soon = gpus_soon.filter(|soon| *soon > gpus).map(|soon| format!("{soon} soon"));
         let limit =
@@ -98,6 +98,8 @@ impl Listed for CapacityRow<'_> {
         "LAST SEEN",
         "PLATFORM",
     ];
+    const WIDE_HEADERS: &'static [&'static str] =
+        &["LAST SEEN", "MEMORY FREE", "CPUS FREE", "GRANTED", "PLATFORM", "LARGEST NODES"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let Self { site, class, engine } = self;

@@ -94,11 +94,32 @@ document! {
     }
 }
 
+/// As [`jobs_text`], with the number of a job that has the GPU to itself.
+fn short_jobs_text(view: &GpuView) -> Option<String> {
+    if view.job_number == 0 || view.sharing_jobs.len() > 1 {
+        return jobs_text(view);
+    }
+    Some(view.job_number.to_string())
+}
+
 impl Listed for GpuView {
     const KIND: &'static str = "Gpu";
-    const HEADERS: &'static [&'static str] =
-        &["NODE", "GPU", "CLASS", "STATE", "FIT", "JOB", "GRANTED TO", "PROOF", "AGE", "WHY"];
-    const WIDE_HEADERS: &'static [&'static str] = &["AGE", "GRANTED TO", "PROOF", "CLASS", "JOB"];
+    const HEADERS: &'static [&'static str] = &[
+        "NODE",
+        "GPU",
+        "CLASS",
+        "STATE",
+        "FIT",
+        "USED BY",
+        "JOB",
+        "GRANTED TO",
+        "PROOF",
+        "AGE",
+        "WHY",
+    ];
+    const WIDE_HEADERS: &'static [&'static str] =
+        &["JOB", "AGE", "GRANTED TO", "PROOF", "CLASS", "USED BY"];
+    const TERMINAL_HEADERS: &'static [&'static str] = &["USED BY"];
 
     fn row(&self, now: Timestamp) -> Vec<Item> {
         let cell_style = match self.state {
@@ -114,6 +135,7 @@ impl Listed for GpuView {
             Item::of(&self.class),
             Item::with(cell_style, state(self)),
             Item::of(self.fit),
+            Item::maybe(short_jobs_text(self)),
             Item::maybe(jobs_text(self)),
             Item::maybe(self.granted_to.as_ref()),
             Item::maybe(self.proof.as_ref().map(|it| it.tier)),

@@ -98,14 +98,42 @@ pub fn outcome_text(attempt: &AttemptView) -> String {
 
 /// The name in listings: `sweep[3]` for an element of an array.
 pub fn name(job: &JobView) -> String {
+    format!("{}{}", job.spec.name(), elements(job))
+}
+
+/// Empty outside an array.
+fn elements(job: &JobView) -> String {
     if job.further > 0 {
-        let last = job.array_index.saturating_add(job.further);
-        format!("{}[{}-{last}]", job.spec.name(), job.array_index)
-    } else if job.spec.array > 1 {
-        format!("{}[{}]", job.spec.name(), job.array_index)
-    } else {
-        job.spec.name().to_owned()
+        return format!("[{}-{}]", job.array_index, job.array_index.saturating_add(job.further));
     }
+    if job.spec.array > 1 { format!("[{}]", job.array_index) } else { String::new() }
+}
+
+/// The number of the job or of its array. An earlier release reports only that of a batch script.
+pub fn number(job: &JobView) -> Option<u64> {
+    let of_script = job.spec.script.as_ref().map(|script| script.first_number);
+    Some(job.number).filter(|number| *number != 0).or(of_script)
+}
+
+/// What people type to name the job: `100000031[3]`, or the id of a job without a number.
+pub fn short_id(job: &JobView) -> String {
+    number(job).map_or_else(|| job.id.to_string(), |number| format!("{number}{}", elements(job)))
+}
+
+/// Replaces the ids of other jobs in a text about `job` with their numbers.
+pub fn with_numbers(text: &str, job: &JobView) -> String {
+    let others = job.mentioned.iter();
+    others
+        .fold(text.to_owned(), |text, it| text.replace(&it.id.to_string(), &it.number.to_string()))
+}
+
+/// How long the current or last attempt has run; none while the job waits.
+pub fn run_time(job: &JobView, now: Timestamp) -> Option<Millis> {
+    if job.started_at == Timestamp::ZERO || job.state == JobState::Queued {
+        return None;
+    }
+    let end = if job.state.is_terminal() { job.finished_at } else { now };
+    Some(Millis(end.since(job.started_at).0 / 1_000 * 1_000))
 }
 
 /// The name, followed by the indexes that Slurm's commands show for these elements.
@@ -135,6 +163,9 @@ document! {
     /// A job, or one element of an array.
     pub struct JobDocument(job: &JobView) {
         id: String = job.id.to_string(),
+        /// The short number that commands accept; the elements of an array share it. Null for a job
+        /// from an earlier release that is no batch script.
+        number: Option<u64> = number(job),
         name: String = job.spec.name().to_owned(),
         array_index: u32 = job.array_index,
         /// The number of array elements; 1 for a plain job.
@@ -269,6 +300,8 @@ pub struct JobArrayDocument {
 pub struct JobSubmittedDocument {
     /// The id of the job, or of each element of an array.
     pub jobs: Vec<String>,
+    /// The number of the job or the array; null at a site that has not finalized its upgrade.
+    pub number: Option<u64>,
     /// The request id. A request takes effect once, however often it is sent.
     pub request: String,
     /// A revision of the site's state that includes the submission.
@@ -287,6 +320,7 @@ impl JobSubmittedDocument {
     pub fn new(request: &RequestId, done: &JobSubmitted) -> Self {
         Self {
             jobs: texts(&done.jobs),
+            number: Some(done.script_number).filter(|number| *number != 0),
             request: request.as_str().to_owned(),
             revision: done.revision.0,
             repeated: done.repeated,
@@ -302,9 +336,13 @@ pub fn account(job: &JobView) -> &str {
 
 impl Listed for JobView {
     const KIND: &'static str = "Job";
-    const HEADERS: &'static [&'static str] =
-        &["ID", "NAME", "STATE", "SITE", "NODES", "GPUS", "EPOCH", "AGE", "REASON"];
-    const WIDE_HEADERS: &'static [&'static str] = &["EPOCH", "NODES", "ID"];
+    const HEADERS: &'static [&'static str] = &[
+        "JOB", "ID", "USER", "NAME", "STATE", "SITE", "NODES", "GPUS", "EPOCH", "AGE", "TIME",
+        "REASON",
+    ];
+    const WIDE_HEADERS: &'static [&'static str] = &["ID", "EPOCH", "NODES", "AGE"];
+    const SHORTENED_HEADERS: &'static [&'static str] = &["NAME", "USER"];
+    const TERMINAL_HEADERS: &'static [&'static str] = &["JOB", "USER", "TIME"];
 
     fn row(&self, now: Timestamp) -> Vec<Item> {
         let cell_style = match (self.state, self.exit_code) {
@@ -314,7 +352,9 @@ impl Listed for JobView {
             (state, _) => state_style(state),
         };
         vec![
+            Item::of(short_id(self)),
             Item::of(self.id),
+            Item::of(&self.submitter),
             Item::of(listed_name(self)),
             Item::with(cell_style, state_text(self)),
             Item::of(host_text(self)),
@@ -322,6 +362,7 @@ impl Listed for JobView {
             Item::of(self.spec.gpus()),
             Item::of(self.epoch),
             Item::of(age(self.submitted_at, now)),
+            Item::maybe(run_time(self, now).map(display::span)),
             Item::of(with_gaps(&self.reason, &self.gaps)),
         ]
     }

@@ -86,6 +86,7 @@ impl Listed for GrantView {
     const KIND: &'static str = "Grant";
     const HEADERS: &'static [&'static str] =
         &["GRANT", "HOST", "HOME", "CLASS", "GPUS", "USED", "VERIFIED", "STATE", "NODES"];
+    const WIDE_HEADERS: &'static [&'static str] = &["NODES", "VERIFIED"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         vec![

@@ -110,6 +110,10 @@ pub trait Listed {
     const HEADERS: &'static [&'static str];
     /// The columns that a narrow terminal leaves out, the least useful first.
     const WIDE_HEADERS: &'static [&'static str] = &[];
+    /// The columns whose texts a narrow terminal shortens. Another column identifies the row.
+    const SHORTENED_HEADERS: &'static [&'static str] = &[];
+    /// The columns that a pipe gets only with `-o wide`, because scripts count the others.
+    const TERMINAL_HEADERS: &'static [&'static str] = &[];
     /// As many items as there are headers.
     fn row(&self, now: Timestamp) -> Vec<Item>;
     fn name(&self) -> String;

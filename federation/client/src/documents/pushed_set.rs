@@ -33,7 +33,7 @@ document! {
         pushed_ms: Option<u64> = moment_ms(view.pushed_at),
         /// The owner's rules.
         residency: ResidencyDocument = (&view.residency).into(),
-        /// The rules from `site data add`, which apply too.
+        /// The rules from `site residency add`, which apply too.
         site_residency: Option<ResidencyDocument> = view.site_residency.as_ref().map(Into::into),
         /// The other accounts that may read it. A reader sees only its own.
         shared_with: Vec<String> = texts(&view.readers),

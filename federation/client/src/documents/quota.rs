@@ -147,6 +147,8 @@ impl Listed for QuotaView {
         "UID",
         "BUDGET",
     ];
+    const WIDE_HEADERS: &'static [&'static str] =
+        &["UID", "PRIORITY DEFAULT", "PRIORITY MAX", "RECENT USE", "WEIGHT"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let quota = self.quota.as_ref();

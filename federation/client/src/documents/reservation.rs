@@ -66,6 +66,8 @@ impl Listed for ReservationView {
         "OTHER JOBS",
         "REPEATS LEFT",
     ];
+    const WIDE_HEADERS: &'static [&'static str] =
+        &["REPEATS LEFT", "OTHER JOBS", "NODES", "CLASS", "USED"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let cell_style = if self.is_on { CellStyle::Good } else { CellStyle::Busy };

@@ -83,6 +83,7 @@ impl Listed for SiteView {
         "LAST SEEN",
         "CONTROLLERS",
     ];
+    const WIDE_HEADERS: &'static [&'static str] = &["CONTROLLERS"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let (cell_style, state) = state(self);

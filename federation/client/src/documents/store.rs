@@ -55,6 +55,8 @@ impl Listed for StoreView {
         "GUESTS",
         "ONE COPY",
     ];
+    const WIDE_HEADERS: &'static [&'static str] =
+        &["SHARED", "GUESTS", "PENDING", "LAST SEEN", "ADDRESS"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let store = &self.store;

@@ -2,6 +2,7 @@
 
 mod of_script;
 mod secrets;
+mod spellings;
 mod upload;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ use specs::jobfile::{
 pub(crate) use of_script::FlagLayers;
 pub use of_script::{LocalAccess, ScriptFlags};
 pub use secrets::add_secret;
+use spellings::{GpuAmount, GpuFlag, parse_gpus};
+pub use spellings::{parse_memory, parse_time};
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Job options (they override a job file)")]
@@ -35,14 +38,14 @@ pub struct JobFlags {
     /// Add a label; may be repeated
     #[arg(long, value_parser = parse_label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
-    /// GPUs of the whole job, divided evenly among its nodes; 0 for a job without GPUs
-    #[arg(long, short = 'G', value_name = "N", conflicts_with = "gpus_per_node")]
-    gpus: Option<u64>,
+    /// GPUs of the whole job, divided evenly among its nodes; 0 for a job without GPUs; also `b200:2`, or `0.5` for a share of one GPU
+    #[arg(long, short = 'G', value_parser = parse_gpus, value_name = "N", conflicts_with = "gpus_per_node")]
+    gpus: Option<GpuFlag>,
     /// GPUs on each node [default: 1]
-    #[arg(long, value_name = "N")]
-    gpus_per_node: Option<u64>,
-    /// Acceptable GPU classes, the preferred one first; `blackwell` stands for b200, b300, gb200 and gb300
-    #[arg(long, value_delimiter = ',', value_name = "CLASS")]
+    #[arg(long, alias = "gres", value_parser = parse_gpus, value_name = "N")]
+    gpus_per_node: Option<GpuFlag>,
+    /// Acceptable GPU models, the preferred one first; `blackwell` stands for b200, b300, gb200 and gb300
+    #[arg(long, value_delimiter = ',', value_name = "MODEL")]
     model: Vec<String>,
     /// The least memory of each GPU, such as `80Gi`
     #[arg(long, value_name = "SIZE")]
@@ -75,7 +78,7 @@ pub struct JobFlags {
     #[arg(long, value_name = "N")]
     cpus: Option<u64>,
     /// Memory on each node, such as `64Gi`
-    #[arg(long, visible_alias = "mem", value_name = "SIZE")]
+    #[arg(long, alias = "mem", value_parser = parse_memory, value_name = "SIZE")]
     memory: Option<String>,
     /// Limit for the work folder and /tmp on each node, such as `200Gi`
     #[arg(long, value_name = "SIZE")]
@@ -93,7 +96,7 @@ pub struct JobFlags {
     #[arg(long, value_name = "PATH")]
     ready: Option<String>,
     /// Time limit, such as `2h` or `1h30m`
-    #[arg(long, short = 't', alias = "time-limit", value_name = "SPAN")]
+    #[arg(long, short = 't', alias = "time-limit", value_parser = parse_time, value_name = "SPAN")]
     time: Option<String>,
     /// Time between SIGTERM and SIGKILL [default: 10s]
     #[arg(long, value_name = "SPAN")]
@@ -115,7 +118,7 @@ pub struct JobFlags {
     #[arg(long, value_name = "N")]
     priority: Option<u64>,
     /// The kind of workload: `training`, `simulation`, `service` or `interactive`
-    #[arg(long)]
+    #[arg(long, value_parser = spellings::parse_class)]
     pub class: Option<String>,
     /// Submit an array: `100` or `0-99` for 100 elements, `0-99%4` to run at most 4 at a time; for a Slurm script also `1,5-9:2`
     #[arg(long, short = 'a', value_name = "RANGE")]
@@ -133,7 +136,7 @@ pub struct JobFlags {
     #[arg(long, value_delimiter = ',')]
     site: Vec<String>,
     /// Keep the job off these nodes of its site, such as `gpu07,gpu[10-12]`; may be repeated
-    #[arg(long, value_name = "NODES")]
+    #[arg(long, short = 'x', value_name = "NODES")]
     exclude: Vec<String>,
     /// Go to no other site that charges more euros for a GPU-hour, or that publishes no price
     #[arg(long, value_name = "EUROS")]
@@ -148,7 +151,7 @@ pub struct JobFlags {
     #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
     mount: Vec<String>,
     /// Working directory on the nodes; `.` is the current one [default: a new, empty directory]
-    #[arg(long, short = 'D', visible_alias = "chdir", value_name = "DIR")]
+    #[arg(long, short = 'D', alias = "chdir", value_name = "DIR")]
     workdir: Option<PathBuf>,
     /// A shell command that each node runs once before the tasks, for example to install packages
     #[arg(long, value_name = "COMMAND")]
@@ -274,6 +277,11 @@ impl JobFlags {
             && self.image.is_none()
     }
 
+    /// True if a flag says in which folder the job starts.
+    pub fn has_own_folder(&self) -> bool {
+        self.upload.is_some() || self.workdir.is_some()
+    }
+
     pub fn has_upload(&self) -> bool {
         self.upload.is_some()
     }
@@ -309,15 +317,54 @@ impl JobFlags {
                 amounts.disk.take_if(|_| self.disk.is_some());
             }
         }
-        if !self.model.is_empty() {
-            spec.resources.gpus.model = Some(OneOrMany::Many(self.model.clone()));
-        }
+        self.set_gpu_details(spec, has_directives)?;
         set(&mut spec.resources.gpus.memory, self.gpu_memory.clone());
         if !self.arch.is_empty() {
             spec.placement.arch = Some(OneOrMany::Many(self.arch.clone()));
         }
         set(&mut spec.placement.cuda, self.cuda.clone());
         set(&mut spec.placement.topology.group_size, self.segment);
+        Ok(())
+    }
+
+    fn gpu_flag(&self) -> Option<&GpuFlag> {
+        self.gpus.as_ref().or(self.gpus_per_node.as_ref())
+    }
+
+    fn total_gpus(&self) -> Option<u64> {
+        self.gpus.as_ref()?.whole()
+    }
+
+    fn node_gpus(&self) -> Option<u64> {
+        self.gpus_per_node.as_ref()?.whole()
+    }
+
+    /// Sets the models, and the share of a GPU.
+    fn set_gpu_details(
+        &self,
+        spec: &mut RawSpec,
+        has_directives: bool,
+    ) -> Result<(), JobFileError> {
+        let gpus = &mut spec.resources.gpus;
+        let named = self.gpu_flag().and_then(|flag| flag.model.clone());
+        if named.is_some() && !self.model.is_empty() {
+            let reason = "the model is also named before the number of GPUs";
+            return Err(JobFileError::new(Path::of("spec.resources.gpus.model"), reason));
+        }
+        let models = named.map_or_else(|| self.model.clone(), |model| vec![model]);
+        if !models.is_empty() {
+            gpus.model = Some(OneOrMany::Many(models));
+        }
+        let Some(GpuAmount::Milli(milli)) = self.gpu_flag().map(|flag| flag.amount) else {
+            return Ok(());
+        };
+        if has_directives || self.nodes.is_some_and(|nodes| nodes != NodeCount::Fixed(1)) {
+            let reason = "a share of a GPU needs a job with one node, and without `#SBATCH` lines";
+            return Err(JobFileError::new(Path::of("spec.resources.gpus.count"), reason));
+        }
+        gpus.count = None;
+        gpus.total = None;
+        gpus.milli = Some(milli);
         Ok(())
     }
 
@@ -331,12 +378,12 @@ impl JobFlags {
         }
         spec.resources.gpus.total.take_if(|_| self.gpus_per_node.is_some());
         if spec.resources.gpus.total.is_some() {
-            set(&mut spec.resources.gpus.total, self.gpus);
+            set(&mut spec.resources.gpus.total, self.total_gpus());
             return Ok(());
         }
-        let count = match self.gpus {
+        let count = match self.total_gpus() {
             Some(total) => Some(gpus_per_node(total, spec.replicas.nodes.unwrap_or(1))?),
-            None => self.gpus_per_node,
+            None => self.node_gpus(),
         };
         if count.is_some() {
             spec.resources.gpus.count = count;
@@ -350,7 +397,7 @@ impl JobFlags {
         let gpus = &mut spec.resources.gpus;
         let nodes = spec.replicas.nodes.take().unwrap_or(1);
         let of_file = gpus.count.take().map(|count| count.saturating_mul(nodes));
-        gpus.total = self.gpus.or(gpus.total).or(of_file);
+        gpus.total = self.total_gpus().or(gpus.total).or(of_file);
         gpus.milli.take_if(|_| self.gpus.is_some());
         if gpus.total.is_some() && self.gpus_per_node.is_none() {
             return Ok(());
@@ -521,7 +568,10 @@ impl JobFlags {
             "spec.placement.arch" => ("--arch", !self.arch.is_empty()),
             "spec.placement.topology.groupSize" => ("--segment", self.segment.is_some()),
             "spec.placement.cuda" => ("--cuda", self.cuda.is_some()),
-            "spec.resources.gpus.model" => ("--model", !self.model.is_empty()),
+            "spec.resources.gpus.model" if self.model.is_empty() => {
+                ("--gpus", self.gpu_flag().is_some_and(|flag| flag.model.is_some()))
+            }
+            "spec.resources.gpus.model" => ("--model", true),
             "spec.resources.cpus" => ("--cpus", self.cpus.is_some()),
             "spec.resources.memory" | "spec.slurm.script.resources.memory" => {
                 ("--memory", self.memory.is_some())
@@ -599,8 +649,8 @@ impl Overrides for JobFlags {
         ResourceOverrides {
             nodes: self.fixed_nodes(),
             tasks_per_node: self.tasks_per_node,
-            gpus: self.gpus,
-            gpus_per_node: self.gpus_per_node,
+            gpus: self.total_gpus(),
+            gpus_per_node: self.node_gpus(),
             cpus: self.cpus,
             memory: self.memory.clone(),
             is_exclusive: self.exclusive,

@@ -77,7 +77,7 @@ class Reservations(UsageTest):
         reserve(site)
         for pause, resume in [
             ("node drain n1", "node resume n1"),
-            ("quota set acme --budget-hours=0.0001 --budget-mode=stop", "quota set acme --budget-hours=100"),
+            ("account set acme --budget-hours=0.0001 --budget-mode=stop", "account set acme --budget-hours=100"),
         ]:
             await_more(site)
             site.run(*pause.split())

@@ -44,8 +44,8 @@ class Reports(UsageTest):
             ("usage report --account=nobody", 3),
             ("usage report --month=2020-01 --account=rival --user=bob", 0),
             ("usage report --from=2026-12-02 --to=2026-12-01", 2),
-            ("quota set rival --budget-eur -5", 2),
-            ("quota set rival --budget-period=once", 2),
+            ("account set rival --budget-eur -5", 2),
+            ("account set rival --budget-period=once", 2),
         ]:
             self.assertEqual(site.call(*line.split()).returncode, code, line)
 

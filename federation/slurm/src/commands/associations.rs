@@ -42,7 +42,7 @@ pub(super) const SSHARE: SlurmCommand = SlurmCommand {
     },
 };
 
-const ADVICE: &str = "see `federation quota ls` for the site's accounts";
+const ADVICE: &str = "see `federation account ls` for the site's accounts";
 
 fn check(parsed: &Parsed) -> Result<(), String> {
     if let [verb, entity, ..] = parsed.operands.as_slice()

@@ -34,7 +34,7 @@ const RETRY: RetryConfig = RetryConfig {
 /// Servers send these codes with a status that otherwise means a permanent failure.
 const TRANSIENT_CODES: [&str; 5] =
     ["RequestTimeout", "RequestTimeTooSkewed", "IncompleteBody", "NoSuchUpload", "InvalidPart"];
-const KEYS_HINT: &str = " (check the secrets that `federation store endpoint ls` names)";
+const KEYS_HINT: &str = " (check the secrets that `federation store s3 ls` names)";
 /// Most characters of a key in a message, so that the reason fits too.
 const SHOWN_CHARS_MAX: usize = 100;
 

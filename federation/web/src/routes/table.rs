@@ -440,7 +440,7 @@ pub(crate) static ROUTES: &[Route] = &[
         id: "listQuotas",
         method: Method::GET,
         path: "/quotas",
-        summary: "List quotas, as `quota ls`",
+        summary: "List quotas, as `account ls`",
         query: &[],
         body: RouteBody::None,
         answer: RouteAnswer::List("QuotaList", schema::<QuotaDocument>),
@@ -647,7 +647,7 @@ pub(crate) static ROUTES: &[Route] = &[
         id: "createToken",
         method: Method::POST,
         path: "/tokens",
-        summary: "Create a token for the caller, as `token create`",
+        summary: "Create a token for the caller, as `token add`",
         query: &[
             parameter("name", ParameterKind::Text, "Unique among the caller's valid tokens."),
             parameter("ttl", ParameterKind::Text, "Its lifetime; at most `30d` by default."),

@@ -63,7 +63,7 @@ pub(crate) struct CommonArgs {
     /// The data directory, for the engine's identity.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// A file with a token from `federation node enroll NAME --engine`; `-` reads stdin. The file is
+    /// A file with a token from `federation node add NAME --engine`; `-` reads stdin. The file is
     /// not needed after enrolment.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,

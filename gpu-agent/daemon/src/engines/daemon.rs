@@ -159,7 +159,7 @@ async fn configure(env: &Env, data_dir: &DataDir, token: Option<&Token>) -> Resu
         (None, None) => {
             let message = format!("{} is not enrolled", data_dir.path.display());
             Err(error::invalid_argument(message).with_hint(
-                "pass a token from `federation node enroll NAME --engine` with --token-file",
+                "pass a token from `federation node add NAME --engine` with --token-file",
             ))
         }
     }
@@ -188,7 +188,7 @@ impl SiteLink<'_> {
             if !orders.hold {
                 let requests = orders.engine.take().ok_or_else(|| {
                     Fault::new(FaultCode::Conflict, "the site does not support engines")
-                        .with_hint("upgrade its controllers, and enrol with `node enroll --engine`")
+                        .with_hint("upgrade its controllers, and enrol with `node add --engine`")
                 })?;
                 let is_first = shared.allocations.lock().orders().is_none();
                 if shared.allocations.lock().handle_orders(orders.revision, requests) || is_first {

@@ -99,7 +99,7 @@ fn node_names(options: &HollowOptions) -> Result<Vec<NodeId>, Fault> {
     for text in texts {
         let name = NodeId::new(&text).map_err(|why| error::invalid_argument(why.to_string()))?;
         enrol::node_of(&options.token, Some(&name), "").map_err(|fault| {
-            fault.with_hint(format!("make a token with `federation node enroll '{pattern}'`"))
+            fault.with_hint(format!("make a token with `federation node add '{pattern}'`"))
         })?;
         names.push(name);
     }

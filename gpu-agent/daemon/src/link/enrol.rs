@@ -268,7 +268,7 @@ fn hinted(fault: Fault) -> Fault {
         FaultCode::TokenExpired | FaultCode::TokenUsed | FaultCode::TokenInvalid
     );
     if of_token && fault.hint.is_empty() {
-        return fault.with_hint("make another: federation node enroll NODE");
+        return fault.with_hint("make another: federation node add NODE");
     }
     fault
 }

@@ -12,12 +12,10 @@ use federation_terminal::error::Outcome;
 #[derive(Debug, Subcommand)]
 pub(crate) enum FilesCommand {
     /// List the uploads, the checkpoints and the results that are stored for a job
-    #[command(visible_alias = "list")]
     Ls(list::FilesListArgs),
     /// Repeat the failed exports of a job to its buckets, and wait for them
     Export(export::FilesExportArgs),
     /// Delete the stored files and logs of ended jobs; an upload stays while an active job needs it
-    #[command(visible_alias = "remove")]
     Rm {
         /// Job names, numbers, ids or id prefixes; `sweep[3]` for an element of an array
         #[arg(required = true, value_name = "JOB")]

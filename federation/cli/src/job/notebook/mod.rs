@@ -41,7 +41,6 @@ pub(crate) struct NotebookArgs {
 #[derive(Debug, Subcommand)]
 enum NotebookCommand {
     /// List your notebooks and their saved folders; an admin sees those of all users
-    #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Stop a notebook, and wait until its folder is saved
     Stop(NotebookNameArgs),
@@ -54,7 +53,6 @@ enum NotebookCommand {
         to: PathBuf,
     },
     /// Delete the saved folder of a stopped notebook
-    #[command(visible_alias = "delete", alias = "remove")]
     Rm {
         #[command(flatten)]
         notebook: NotebookNameArgs,

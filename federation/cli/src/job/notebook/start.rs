@@ -43,13 +43,13 @@ pub(super) struct NotebookStartArgs {
     #[arg(long, short = 'G', value_name = "N")]
     gpus: Option<u64>,
     /// Acceptable GPU classes, the preferred one first
-    #[arg(long, value_delimiter = ',', value_name = "CLASS")]
+    #[arg(long, value_delimiter = ',', value_name = "MODEL")]
     model: Vec<String>,
     /// CPU cores
     #[arg(long, value_name = "N")]
     cpus: Option<u64>,
     /// Memory, such as `64Gi`
-    #[arg(long, visible_alias = "mem", value_name = "SIZE")]
+    #[arg(long, alias = "mem", value_name = "SIZE")]
     memory: Option<String>,
     /// Limit for the work folder and /tmp, such as `200Gi`
     #[arg(long, value_name = "SIZE")]

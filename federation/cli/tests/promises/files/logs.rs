@@ -199,7 +199,7 @@ fn deleting_the_files_or_the_account_deletes_the_output_at_home() {
     let site = world.site(SitePlan::small("berlin"));
     let _store = start_store(&site, "s1", "1Gi");
     let ada = User::add(&site, "ada", &["--role=submitter", "--account=acme"]);
-    for line in ["job files rm JOB", "quota rm acme --purge --yes"] {
+    for line in ["job files rm JOB", "account rm acme --purge --yes"] {
         let id = ada.run_line("job run -o name -- seq 300000").success();
         site.await_state(id.trim(), "finished", PATIENCE);
         await_tail(&site.controllers[0], "300000\n");

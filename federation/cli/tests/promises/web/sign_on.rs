@@ -217,7 +217,7 @@ fn the_command_line_signs_in_for_seven_days_while_the_settings_allow_it() {
     ada.run_line("job ls").success();
     assert_eq!(ada.run_line("sso show -o name").success(), "");
 
-    await_that("the purge", PATIENCE, || admin.run_line("quota rm acme --purge --yes").code == 0);
+    await_that("the purge", PATIENCE, || admin.run_line("account rm acme --purge --yes").code == 0);
     assert_eq!(admin.run_line("sso show -o name").success(), "ops\n");
     assert_ne!(ada.run_line("job ls").code, 0);
     let mut refused = log_in(&web, "tablet");

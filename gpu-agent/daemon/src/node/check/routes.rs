@@ -216,7 +216,7 @@ fn unreachable(reached: &[Result<Connection, Unreached>]) -> [CheckResult; 3] {
         ];
     }
     let advice = if first.is_some_and(Unreached::is_refusal) {
-        "enrol the machine with a new token of this site: `federation node enroll NODE`"
+        "enrol the machine with a new token of this site: `federation node add NODE`"
     } else {
         ROUTE_ADVICE
     };
@@ -230,7 +230,7 @@ fn unreachable(reached: &[Result<Connection, Unreached>]) -> [CheckResult; 3] {
 fn unanswered(reached: &[Result<Connection, Unreached>], fault: &Fault) -> [CheckResult; 3] {
     let of_token = [FaultCode::TokenInvalid, FaultCode::TokenExpired, FaultCode::TokenUsed];
     if of_token.contains(&fault.code) {
-        let advice = "create a new token: `federation node enroll NODE`";
+        let advice = "create a new token: `federation node add NODE`";
         let result = CheckResult::bad(NodeCheck::Controllers, &fault.message, advice);
         return without_routes(result, "it needs a valid token");
     }
