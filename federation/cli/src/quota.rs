@@ -67,10 +67,11 @@ async fn add(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         .await
 }
 
-/// The help of `set` explains the flags.
+/// The help of `set` explains the less common flags.
 fn hide_flag(argument: clap::Arg) -> clap::Arg {
-    let is_flag = !argument.is_positional();
-    argument.hide(is_flag)
+    let common = ["max", "model", "budget-hours"];
+    let is_rare = argument.get_long().is_some_and(|name| !common.contains(&name));
+    argument.hide(is_rare)
 }
 
 async fn remove(app: &App, account: AccountId) -> Outcome<()> {
@@ -227,7 +228,7 @@ pub(crate) enum QuotaCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Create an account; takes the flags of `set`
+    /// Create an account; takes all flags of `account set`
     #[command(mut_args = hide_flag)]
     Add(QuotaSetArgs),
     /// Set the limits of an account and its subaccounts, across this site and its peers
@@ -258,7 +259,7 @@ pub(crate) struct QuotaSetArgs {
     #[arg(long = "model", alias = "class", value_name = "MODEL")]
     pub(crate) class: Option<GpuClass>,
     /// Most GPUs that the account may use at once
-    #[arg(long, value_parser = parse_gpus, value_name = "GPUS")]
+    #[arg(long, alias = "gpus", value_parser = parse_gpus, value_name = "GPUS")]
     pub(crate) max: Option<GpuCount>,
     /// GPUs guaranteed to the account: while it uses fewer, its jobs go before those of accounts
     /// above their guarantee

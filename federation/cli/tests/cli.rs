@@ -122,7 +122,7 @@ fn a_file_that_is_absent_is_not_found() {
 fn a_missing_context_is_reported_with_a_hint() {
     let result = Home::new().run(&["job", "ls"]);
     result.refused(2, "invalid-argument");
-    assert!(result.err.contains("`federation login -` or `federation init`"), "{}", result.err);
+    assert!(result.err.contains("log in with `federation login -`"), "{}", result.err);
 }
 
 #[test]

@@ -150,7 +150,6 @@ pub use view::progress::{JobEvent, JobProgress};
 pub use view::purge::rehearse_purge;
 pub use view::pushed_sets::{pushed_set_view, pushed_set_views};
 pub use view::quota::{no_quota, quota_views};
-pub use view::reason::job_reason;
 pub use view::recovered::recovered_results;
 pub use view::redaction::Redaction;
 pub use view::reservation::reservation_views;
@@ -167,5 +166,6 @@ pub use view::warnings::{
 };
 pub use view::why::failure::last_failure;
 pub use view::why::node_sizes::shape_remark;
+pub use view::why::obstacle::job_reason;
 pub use view::why::queue::queue_why;
 pub use view::why::{could_ever_run, never, why};

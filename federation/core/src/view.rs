@@ -29,7 +29,7 @@ pub(crate) mod progress;
 pub(crate) mod purge;
 pub(crate) mod pushed_sets;
 pub(crate) mod quota;
-pub(crate) mod reason;
+mod reason;
 pub(crate) mod recovered;
 pub(crate) mod redaction;
 pub(crate) mod reservation;

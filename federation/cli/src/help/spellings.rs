@@ -11,10 +11,11 @@ pub(crate) const SHORT_COMMANDS: [&str; 4] = ["run", "ls", "logs", "cancel"];
 const VALUED_OPTIONS: [&str; 4] = ["--context", "--server", "--timeout", "--config"];
 
 /// The verbs of all groups of commands, each with the words that other tools have for it.
-const VERBS: [(&str, &[&str]); 4] = [
+const VERBS: [(&str, &[&str]); 5] = [
     ("ls", &["list"]),
     ("show", &["get", "describe"]),
     ("add", &["create"]),
+    ("set", &["update"]),
     ("rm", &["remove", "delete"]),
 ];
 
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_spellings_mean_the_same_as_those_in_the_help() {
+    fn earlier_spellings_equal_the_spellings_in_the_help() {
         for (earlier, present) in [
             ("quota set a --class b200 --max 1", "account set a --model b200 --max 1"),
             ("node enroll n1", "node add n1"),

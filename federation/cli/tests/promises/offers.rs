@@ -64,7 +64,9 @@ fn a_job_that_loses_its_last_possible_site_says_so() {
     host.run(&["site", "lend", "set", "all", "--gpus", "0"]).success();
     home.run(&["job", "run", "--name=train", "--nodes=2", "--gpus-per-node=4", "--", "true"])
         .success();
-    assert!(home.run(&["job", "ls"]).success().contains("waits for capacity"));
+    await_that("the listing names the rule", PATIENCE, || {
+        home.run(&["job", "ls"]).out.contains("waits for giga: lends ")
+    });
 
     home.run(&["site", "leave", "giga"]).success();
     await_that("the peering has ended", PATIENCE, || {

@@ -275,12 +275,13 @@ async fn the_number_of_a_script_is_stable_and_hidden_from_other_accounts() {
     let owner = site.connect_as(&bob, site.leader).await;
     let first = call(&owner, rpc::JobSubmit, &question).await.unwrap();
     let repeated = call(&owner, rpc::JobSubmit, &question).await.unwrap();
-    assert_eq!([first.script_number, repeated.script_number], [100_000_001; 2]);
+    // The tenants have a job each.
+    assert_eq!([first.script_number, repeated.script_number], [100_000_003; 2]);
 
     let other = site.connect_as(&ada, site.leader).await;
-    for (left, right) in probes_by_text("100000001").iter().zip(&probes_by_text("100000002")) {
-        let expected = refusals(&other, right, "100000002").await;
-        assert_eq!(refusals(&other, left, "100000001").await, expected);
+    for (left, right) in probes_by_text("100000003").iter().zip(&probes_by_text("100000004")) {
+        let expected = refusals(&other, right, "100000004").await;
+        assert_eq!(refusals(&other, left, "100000003").await, expected);
     }
     let attempts = vec![JobAttempt { job: first.jobs[0], epoch: Epoch(0) }];
     let hold =
@@ -288,7 +289,7 @@ async fn the_number_of_a_script_is_stable_and_hidden_from_other_accounts() {
     let answer = call(&other, rpc::ScriptChange, &hold).await.unwrap();
     assert_eq!(answer.refusals[0].fault.code, FaultCode::NotFound);
     site.await_audit_entry("ada", Method::ScriptChange, "not-found").await;
-    for numbers in [Vec::new(), Vec::from_iter(ScriptNumber::parse("100000001"))] {
+    for numbers in [Vec::new(), Vec::from_iter(ScriptNumber::parse("100000003"))] {
         let query = ScriptQuery { numbers, ..ScriptQuery::default() };
         assert_eq!(call(&other, rpc::ScriptList, &query).await.unwrap().groups, []);
         let page = call(&owner, rpc::ScriptList, &query).await.unwrap();

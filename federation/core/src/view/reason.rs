@@ -1,63 +1,28 @@
 //! The one line that says why a job has its state, in listings, in `job why` and on the page.
 //!
-//! The agreed state tells most reasons. [`job_reason`] adds those that only the leader knows.
+//! The agreed state tells most reasons. [`job_reason`](crate::job_reason) adds those that only the
+//! leader knows.
 
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use federation_state::rules::node_quota::binding_limit;
 use federation_state::state::{Attempt, FileWaitKind, Job, JobPhase, State};
 use specs::job::JobSpec;
 use specs::site::PeeringStage;
-use specs::unit::{Instant, Millis, Timestamp};
+use specs::unit::Timestamp;
 use specs::wire::agent::Cause;
 use specs::wire::client::JobState;
 
 use super::endings::in_words;
-use super::why::obstacle::{self, CAPACITY};
 use super::{elastic, next_step};
-use crate::leader::Leader;
 
 /// The reason of a job without an obstacle of its own, if no leader is asked.
-const UNPLACED: &str = "waits to be placed";
-
-/// The reason of a job, given the one of its [`job_view`](crate::job_view). It runs no placement,
-/// and its cost does not depend on the length of the queue.
-#[must_use]
-pub fn job_reason(
-    state: &State,
-    leader: &mut Leader,
-    now: Instant,
-    job: &Job,
-    spec: &JobSpec,
-    of_view: String,
-) -> String {
-    if job.has_ended() {
-        return of_view;
-    }
-    if !job.is_queued() {
-        let parts = activity(state, leader, now, job).into_iter().chain([of_view]);
-        return Vec::from_iter(parts.filter(|part| !part.is_empty())).join("; ");
-    }
-    if let Some(lasting) = obstacle::lasting(state, leader, job, spec) {
-        return lasting.into();
-    }
-    let is_explained = !of_view.starts_with(UNPLACED) && own_obstacle(state, job, spec).is_some();
-    if is_explained || job.rests(leader.wall()) > Millis::ZERO {
-        return of_view;
-    }
-    queued(job, spec, leader.wall(), Some(obstacle::current(state, leader, now, job, spec)))
-}
-
-/// What a placed job does, unless it simply runs its tasks.
-fn activity(state: &State, leader: &Leader, now: Instant, job: &Job) -> Option<String> {
-    let condition = leader.condition(now, state, job)?;
-    match condition.silent_nodes.first() {
-        Some(silent) => Some(format!("its node {} does not report", silent.node)),
-        None => Some(condition.preparation),
-    }
-}
+pub(super) const UNPLACED: &str = "waits to be placed";
+/// Free GPUs would start the job.
+pub(super) const CAPACITY: &str = "waits for capacity";
+/// Nothing is known to keep the job from starting.
+pub(super) const TURN: &str = "waits for its turn";
 
 /// The reason as far as the agreed state tells it. `at` is zero if the time is unknown.
 pub(super) fn of_state(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
@@ -113,7 +78,7 @@ fn explains_exit(cause: Cause) -> bool {
 }
 
 /// Why the job was requeued, if it was, and what it waits for.
-fn queued(job: &Job, spec: &JobSpec, at: Timestamp, obstacle: Option<String>) -> String {
+pub(super) fn queued(job: &Job, spec: &JobSpec, at: Timestamp, obstacle: Option<String>) -> String {
     if job.start_wait.is_some() {
         return obstacle.unwrap_or_default();
     }
@@ -122,7 +87,7 @@ fn queued(job: &Job, spec: &JobSpec, at: Timestamp, obstacle: Option<String>) ->
     let Some(requeued) = job.attempts.last().and_then(requeue_text) else {
         return format!("{}{late}", obstacle.as_deref().unwrap_or(UNPLACED));
     };
-    match obstacle.filter(|text| text != CAPACITY && text != obstacle::TURN) {
+    match obstacle.filter(|text| text != CAPACITY && text != TURN) {
         Some(obstacle) => format!("{requeued}; {obstacle}"),
         None => requeued,
     }
@@ -147,7 +112,7 @@ fn yield_text(attempt: &Attempt) -> Option<String> {
 }
 
 /// What keeps a queued job from starting at any site, however many GPUs are free.
-fn own_obstacle(state: &State, job: &Job, spec: &JobSpec) -> Option<String> {
+pub(super) fn own_obstacle(state: &State, job: &Job, spec: &JobSpec) -> Option<String> {
     if let Some(wait) = &job.start_wait {
         return Some(if wait.is_held { "is held" } else { "waits for its start time" }.into());
     }

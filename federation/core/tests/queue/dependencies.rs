@@ -165,7 +165,7 @@ fn a_blocked_job_is_not_placed_by_a_plan_or_after_a_new_time_limit() {
     let blocked = site.state.jobs.get(&JobId(1)).unwrap();
     let why = queue_why(&site.state, &site.leader, Timestamp(site.now), blocked);
     assert!(why[0].constraint.contains("(train, condition `ok`), which is running"), "{why:?}");
-    assert_eq!(reason(&site, 1), format!("waits for the end of {}", JobId(0)));
+    assert_eq!(reason(&site, 1), format!("waits for the end of {} (train)", JobId(0)));
 }
 
 fn plan_on(site: &Site, id: u128, node: &str) -> Command {

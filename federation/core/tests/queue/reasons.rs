@@ -47,7 +47,7 @@ fn an_idle_reserved_node_is_no_lack_of_capacity() {
 }
 
 #[test]
-fn a_job_for_a_peer_names_what_keeps_it_from_there() {
+fn a_job_for_a_peer_names_the_obstacle_at_that_peer() {
     let (mut berlin, mut giga) = sites(ClusterVersion::V35, ClusterVersion::V35);
     exchange(&mut berlin, &mut giga);
     let mut spec = job("acme", 1, 1);

@@ -91,8 +91,8 @@ fn flags_produce_the_same_job_as_a_job_file() {
 #[test]
 fn invalid_value_is_reported_under_its_flag() {
     let cases = [
-        ("--time 02:00:00", "--time: ", "`2h`"),
-        ("--mem 64G", "--memory: ", "`64Gi`"),
+        ("--time 30", "--time: ", "`30m`"),
+        ("--mem 64GiB", "--memory: ", "`64Gi`"),
         ("--gpus 3 -N 2", "--gpus: ", "--gpus-per-node 3"),
         ("--nodes 0 --gpus 1", "--nodes: ", "not between 1 and"),
         ("--env RANK=1", "--env RANK: ", "set by Spillway"),

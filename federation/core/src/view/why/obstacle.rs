@@ -1,35 +1,66 @@
-//! The main obstacle of a queued job, for listings.
+//! The main obstacle of a job that has not ended, for listings.
 //!
 //! `job why` runs the planner. These answers read only the counts of the capacity index and the
 //! peers' last reports, so they are cheap enough for each job of a long queue.
 
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use federation_state::rules::capacity::could_hold;
 use federation_state::rules::{fits, price_limit, shapes};
 use federation_state::state::{Job, State};
 use specs::job::JobSpec;
-use specs::unit::Instant;
+use specs::unit::{Instant, Millis};
 
 use super::home_exclusion::exclusion_at_home;
 use super::peer_sites::{self, exclusion};
 use super::{engines, files, node_sizes};
 use crate::leader::Leader;
 use crate::leader::placement::capacity_index::Shortage;
+use crate::view::reason::{CAPACITY, TURN, UNPLACED, own_obstacle, queued};
 
-/// Free GPUs would start the job.
-pub(crate) const CAPACITY: &str = "waits for capacity";
-/// Nothing is known to keep the job from starting.
-pub(crate) const TURN: &str = "waits for its turn";
-
-/// The reason of a job that no amount of free capacity would start.
-pub(crate) fn lasting(
+/// The reason of a job, given the one of its [`job_view`](crate::job_view). It runs no placement,
+/// and its cost does not depend on the length of the queue.
+#[must_use]
+pub fn job_reason(
     state: &State,
     leader: &mut Leader,
+    now: Instant,
     job: &Job,
     spec: &JobSpec,
-) -> Option<&'static str> {
+    of_view: String,
+) -> String {
+    if job.has_ended() {
+        return of_view;
+    }
+    if !job.is_queued() {
+        let parts = activity(state, leader, now, job).into_iter().chain([of_view]);
+        return Vec::from_iter(parts.filter(|part| !part.is_empty())).join("; ");
+    }
+    let is_explained = !of_view.starts_with(UNPLACED) && own_obstacle(state, job, spec).is_some();
+    let is_due = !is_explained && job.rests(leader.wall()) == Millis::ZERO;
+    let found = is_due.then(|| current(state, leader, now, job, spec));
+    // The counts of the index know neither proofs nor excluded nodes.
+    let is_counted = spec.needs.proof.is_none() && spec.excluded_nodes.is_empty();
+    let suits_home = is_counted && found.as_deref() == Some(CAPACITY);
+    if !suits_home && let Some(lasting) = lasting(state, leader, job, spec) {
+        return lasting.into();
+    }
+    found.map_or(of_view, |obstacle| queued(job, spec, leader.wall(), Some(obstacle)))
+}
+
+/// What a placed job does, unless it simply runs its tasks.
+fn activity(state: &State, leader: &Leader, now: Instant, job: &Job) -> Option<String> {
+    let condition = leader.condition(now, state, job)?;
+    match condition.silent_nodes.first() {
+        Some(silent) => Some(format!("its node {} does not report", silent.node)),
+        None => Some(condition.preparation),
+    }
+}
+
+/// The reason of a job that no amount of free capacity would start.
+fn lasting(state: &State, leader: &mut Leader, job: &Job, spec: &JobSpec) -> Option<&'static str> {
     let reshaped = spec.has_auto_nodes.then(|| shapes::waiting_spec(job));
     let spec = reshaped.as_deref().unwrap_or(spec);
     let mut is_too_dear = false;
@@ -54,13 +85,7 @@ pub(crate) fn lasting(
 }
 
 /// The reason of a job that is due and within its quota. The home's reason comes first.
-pub(crate) fn current(
-    state: &State,
-    leader: &mut Leader,
-    now: Instant,
-    job: &Job,
-    spec: &JobSpec,
-) -> String {
+fn current(state: &State, leader: &mut Leader, now: Instant, job: &Job, spec: &JobSpec) -> String {
     if spec.files.is_some() && files::no_store(state, leader, job).is_some() {
         return "waits for a store that is up".into();
     }
