@@ -204,11 +204,10 @@ fn median(mut times: Vec<f64>) -> f64 {
 }
 
 /// Fills half of 100,000 GPUs with jobs of 1 to 4, and then places gangs of 16 trays.
-fn racks() {
+fn racks(stride: u64) {
     let mut site = Site::new();
     for n in 0..TRAYS {
-        // The names of nodes reveal nothing about their racks.
-        let rack = n * 7_919 % TRAYS / TRAYS_PER_RACK;
+        let rack = n * stride % TRAYS / TRAYS_PER_RACK;
         site.enrol(n, 4, NodeFacts { domain: rack.to_string(), ..NodeFacts::default() });
     }
     for (n, gpus) in (0..TRAYS).zip([1, 1, 2, 4].into_iter().cycle()) {
@@ -228,13 +227,16 @@ fn racks() {
         lease.parts.len() > 1 && domains.len() == 1
     });
     println!(
-        "trays={TRAYS} small_jobs_ms={small:.1} gang_us={gang:.1} gangs_in_one_domain={}/{CYCLES}",
+        "trays={TRAYS} stride={stride} small_jobs_ms={small:.1} gang_us={gang:.1} \
+         gangs_in_one_domain={}/{CYCLES}",
         in_one.count()
     );
 }
 
 fn main() {
-    racks();
+    // The names of a rack's trays are consecutive, and then scattered over the site.
+    racks(1);
+    racks(7_919);
     for (nodes, waiting) in SIZES {
         let mut site = Site::full(nodes, waiting);
         let queued = site.state.jobs.len() - site.state.leases.len();

@@ -206,6 +206,15 @@ impl Workspace {
     /// stops the daemons in order.
     pub(super) fn start(&self, name: &str, launch: Launch) -> Outcome<Process> {
         let lifetime = if self.keeps_daemons { Lifetime::Independent } else { Lifetime::Parent };
+        self.start_for(name, launch, lifetime)
+    }
+
+    pub(super) fn start_for(
+        &self,
+        name: &str,
+        launch: Launch,
+        lifetime: Lifetime,
+    ) -> Outcome<Process> {
         let log = self.dir.join("logs").join(format!("{name}.log"));
         Launch { lifetime, ..launch }.env("NO_COLOR", "1").spawn(name, &log).map_err(failure_of)
     }

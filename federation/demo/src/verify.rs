@@ -473,7 +473,7 @@ mod tests {
             reservations: vec![],
             behind: vec![],
             differs: Vec::new(),
-            job_number: 0,
+            numbered_job: None,
             sharing_jobs: Vec::new(),
         };
         SeenGpu { site, view }

@@ -24,6 +24,8 @@ pub enum Lifetime {
     /// It has its own group. The kernel kills it when the *thread* that started it ends, also
     /// after a SIGKILL.
     Parent,
+    /// As `Parent`, but with SIGINT, so that an agent stops its jobs.
+    Interrupted,
     /// It has its own group, and may outlive its parent.
     Independent,
 }
@@ -82,8 +84,10 @@ impl Launch {
         if self.lifetime != Lifetime::Group {
             command.process_group(0);
         }
-        if self.lifetime == Lifetime::Parent {
-            end_with_parent(&mut command);
+        match self.lifetime {
+            Lifetime::Parent => end_with_parent(&mut command, Signal::KILL),
+            Lifetime::Interrupted => end_with_parent(&mut command, Signal::INT),
+            Lifetime::Group | Lifetime::Independent => {}
         }
         Ok(command)
     }
@@ -121,12 +125,12 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Harnes
     unsafe_code,
     reason = "only the child can set its signal, and the programs have no flag for it"
 )]
-fn end_with_parent(command: &mut Command) {
+fn end_with_parent(command: &mut Command, signal: Signal) {
     let parent = getpid();
     // SAFETY: The closure makes two system calls, and neither allocates nor locks.
     unsafe {
         command.pre_exec(move || {
-            set_parent_process_death_signal(Some(Signal::KILL))?;
+            set_parent_process_death_signal(Some(signal))?;
             if getppid() != Some(parent) {
                 return Err(rustix::io::Errno::SRCH.into());
             }

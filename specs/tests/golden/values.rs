@@ -557,7 +557,7 @@ pub(crate) fn attempt_view() -> client::AttemptView {
 }
 
 fn mentioned_job() -> client::MentionedJob {
-    client::MentionedJob { id: JobId(77), number: 100_000_030 }
+    client::MentionedJob { id: JobId(77), number: 100_000_030, array_index: Some(2) }
 }
 
 pub(crate) fn job_view() -> client::JobView {
@@ -768,7 +768,7 @@ pub(crate) fn gpu_view() -> client::GpuView {
         reservations: vec![reservation_name()],
         behind: vec![measures::behind()],
         differs: vec![measures::differs()],
-        job_number: 100_000_031,
+        numbered_job: Some(mentioned_job()),
         sharing_jobs: vec![JobId(7)],
     }
 }

@@ -30,6 +30,9 @@ const TIMEOUT: Millis = Millis(1_500);
 /// Only the latest jobs are offered.
 const JOBS_MAX: u32 = 200;
 
+/// Zsh would quote the `~` of a path that this program completes.
+const ZSH_HOME_PATHS: &str = "    if [[ ${words[CURRENT]} == '~'* ]]; then _files; return; fi\n";
+
 /// Creates the input of a command from the global options.
 type NewApp = fn(Global) -> Outcome<App>;
 
@@ -55,7 +58,14 @@ pub(crate) fn print_script(shell: Shell) -> Outcome<()> {
         "federation",
         &mut script,
     )?;
-    output::bytes(&script)
+    let script = String::from_utf8_lossy(&script);
+    if shell == Shell::Zsh {
+        return output::line(
+            &script.replacen("() {\n", &format!("() {{\n{ZSH_HOME_PATHS}"), 1),
+            "",
+        );
+    }
+    output::line(&script, "")
 }
 
 /// Prints the candidates and exits, if the shell's script has called this program.
@@ -88,6 +98,7 @@ impl NameKind {
             _ if !argument.get_action().takes_values() => None,
             "context" => Some(Self::Context),
             "job" | "jobs" | "after" => Some(Self::Job),
+            "source" if group == "job" => Some(Self::Job),
             "node" | "nodes" | "exclude" if group != "job" || id == "exclude" => Some(Self::Node),
             "account" | "accounts" => Some(Self::Account),
             "site" | "peer" => Some(Self::Site),

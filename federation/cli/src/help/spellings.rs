@@ -31,6 +31,7 @@ const SBATCH_FLAGS: &[(&[&str], &str)] = &[
     (&["-C", "--constraint"], "use --model, --arch or --gpu-memory"),
     (&["-q", "--qos", "--nice"], "use --priority"),
     (&["--wrap"], "put the command after `--`, such as `-- sh -c 'make && make test'`"),
+    (&["-w", "--nodelist"], "a job cannot choose its nodes; see --exclude and --reservation"),
     (&["--pty"], "use --interactive"),
 ];
 

@@ -241,10 +241,10 @@ fn without_colours(line: &str) -> String {
     for part in parts {
         match part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';').strip_prefix('m') {
             Some(rest) => plain += rest,
-            None => plain += &format!("^[[{part}"),
+            None => plain += &format!("\u{1b}[{part}"),
         }
     }
-    plain
+    plain.replace('\u{1b}', "^[")
 }
 
 fn rows_down(code: KeyCode) -> isize {

@@ -157,7 +157,7 @@ fn available_text(row: &CapacityRow<'_>) -> String {
 
 fn account_line(view: &QuotaView) -> String {
     let budget = view.budget.map(|budget| format!("has spent {}", budget.summary()));
-    let limit = max_text(view).map(|limit| format!(" (limit: {limit})"));
+    let limit = max_text(view).map(|limit| format!(" (limit: {})", limit.replace(" all", " GPUs")));
     let used = format!("uses {}{}", used_text(view), limit.unwrap_or_default());
     format!(
         "Account {} {}",

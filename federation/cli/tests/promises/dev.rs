@@ -8,7 +8,7 @@ use federation_harness::send;
 use rustix::process::Signal;
 
 use crate::promises::harness::cluster::{FEDERATION, PATIENCE, World};
-use crate::promises::harness::process::await_that;
+use crate::promises::harness::process::{await_that, of_job};
 
 /// Kills the command if a test fails. Its sites end with it.
 struct DevCommand(Child);
@@ -43,7 +43,10 @@ fn dev_spills_a_job_keeps_its_state_and_restores_the_context() {
     let run = ["run", "--name=first", "--gpus=8", "-f", "--", "printenv", "SPILLWAY_SITE"];
     assert_eq!(world.run(&run).success(), "dev-peer\n");
     world.run(&["dev", "--dir", &world.text("dev")]).refused(5, "conflict");
+    let id = world.run(&["run", "--name=left", "--retries=0", "--", "sleep", "600"]).success();
+    await_that("the job runs", PATIENCE, || !of_job(id.trim(), None).is_empty());
     drop(killed);
+    await_that("the job is stopped", PATIENCE, || of_job(id.trim(), None).is_empty());
 
     let mut stopped = start(&world);
     assert!(world.run(&["--timeout", "1m", "ls", "--all"]).success().contains("first"));

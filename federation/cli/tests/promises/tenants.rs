@@ -12,10 +12,10 @@ use crate::promises::harness::user::User;
 /// Every name, label, variable and file of one tenant contains this.
 const MARKER: &str = "xq7";
 /// The commands that read, separated by commas. `waiting` is the reader's own queued job.
-const READS: &str = "job ls --all, job ls --archived, job ls --all --stale, job show waiting, \
+const READS: &str = "status, job ls --all, job ls --archived, job ls --all --stale, job show waiting, \
     job why waiting, job check plain.sh, job check typo.yaml, job run typo.yaml, node ls, node show b1, \
     node show g1, gpu ls, gpu show b1 0, gpu show g1 0, gpu limits, capacity, site ls, site show berlin, \
-    site show giga, site residency ls, site residency ls --stale, site costs ls, site link ls, site lend ls, site set, \
+    site show giga, site data ls, site data ls --stale, site costs ls, site link ls, site lend ls, site set, \
     site weights show, site leave giga --dry-run, grant ls, loan ls, quota ls, quota ls --guests, \
     reservation ls, registry ls, secret ls, \
     store ls, user ls, user whoami, audit ls, node token ls, controller ls, \
@@ -99,9 +99,9 @@ fn no_command_reveals_a_tenant_before_or_after_its_name_is_reused() {
         .run_with_input("registry login xq7.example --username xq7 --password-stdin", MARKER)
         .success();
     tenant.run_with_input("secret set xq7_token", MARKER).success();
-    admin.run_line("site residency add vision/xq7-scans --size 2Ti --country DE").success();
+    admin.run_line("site data add vision/xq7-scans --size 2Ti --country DE").success();
     admin
-        .run_line("reservation add xq7-demo --account vision --node b1 --start 2h --duration 1h")
+        .run_line("reservation create xq7-demo --account vision --node b1 --start 2h --duration 1h")
         .success();
     let jobs = ["berlin", "giga"]
         .map(|site| submit_marked(&tenant, &format!("--site {site} --gpus 2 --env PAUSE=1000")));
@@ -110,15 +110,15 @@ fn no_command_reveals_a_tenant_before_or_after_its_name_is_reused() {
             tenant.run(&["job", "files", "ls", id]).out.contains("xq7-ckpt")
         });
     }
-    assert!(tenant.run_line("site residency ls").success().contains(MARKER));
+    assert!(tenant.run_line("site data ls").success().contains(MARKER));
     for reader in &others {
         reader.run_line("job run --name waiting plain.sh").success();
         assert_hidden(reader, &jobs);
         reader.run_line("job cancel waiting").success();
     }
 
-    admin.run_line("reservation rm xq7-demo").success();
-    admin.run_line("account rm vision --purge --yes").refused(5, "conflict");
+    admin.run_line("reservation delete xq7-demo").success();
+    admin.run_line("quota rm vision --purge --yes").refused(5, "conflict");
     for id in &jobs {
         tenant.run(&["job", "cancel", id]).success();
         home.await_state(id, "cancelled", PATIENCE);
@@ -127,14 +127,12 @@ fn no_command_reveals_a_tenant_before_or_after_its_name_is_reused() {
     await_that("the archive", PATIENCE, || {
         tenant.run_line("job ls --archived").out.contains(MARKER)
     });
-    let unconfirmed = admin.run_line("account rm vision --purge");
+    let unconfirmed = admin.run_line("quota rm vision --purge");
     for part in ["results of", "uploads of", "xq7-ada", "xq7.example", "xq7-scans", "--yes"] {
         assert!(unconfirmed.refused(5, "conflict").err.contains(part), "{part}: {unconfirmed:?}");
     }
     tenant.run(&["job", "files", "ls", &jobs[1]]).success();
-    await_that("the purge", PATIENCE, || {
-        admin.run_line("account rm vision --purge --yes").code == 0
-    });
+    await_that("the purge", PATIENCE, || admin.run_line("quota rm vision --purge --yes").code == 0);
 
     let next = User::add(&home, "next", &["--role=submitter", "--account=vision"]);
     for reader in others.iter().chain([&next]) {
@@ -160,20 +158,20 @@ fn the_rules_of_a_private_data_set_bind_every_job_that_names_it() {
     await_that("the peer's report", PATIENCE, || other.run_line("job run abroad.yaml").code == 3);
     let unknown = other.run_line("job check abroad.yaml");
 
-    admin.run_line("site residency add acme/scans --site-only berlin").success();
-    User::admin(&pair.host).run_line("site residency add acme/scans --account acme").success();
+    admin.run_line("site data add acme/scans --site-only berlin").success();
+    User::admin(&pair.host).run_line("site data add acme/scans --account acme").success();
     await_that("the copy at the peer", PATIENCE, || {
-        owner.run_line("site residency ls -o name").out.contains("giga/acme/scans")
+        owner.run_line("site data ls -o name").out.contains("giga/acme/scans")
     });
     let hidden = other.run_line("job check abroad.yaml");
     assert_eq!((hidden.out, hidden.err), (unknown.out, unknown.err));
-    assert_eq!(other.run_line("site residency ls -o name").success(), "");
+    assert_eq!(other.run_line("site data ls -o name").success(), "");
     for refused in
         [owner.run_line("job run abroad.yaml"), admin.run_line("job run -A zeta abroad.yaml")]
     {
         assert!(refused.err.contains("may only be used at berlin"), "{refused:?}");
     }
-    admin.run_line("site residency add acme/scans --site-only berlin --public").success();
+    admin.run_line("site data add acme/scans --site-only berlin --public").success();
     assert!(other.run_line("job run abroad.yaml").err.contains("may only be used at berlin"));
 }
 
@@ -186,14 +184,18 @@ fn removals_print_the_deleted_values() {
     site.joins(&peer);
     let admin = User::admin(&site);
     for [create, remove, printed] in [
-        ["account set acme --max 417", "account rm acme", "417"],
+        ["quota set acme --max 417", "quota rm acme", "417"],
         ["user add ada --role viewer --account bolt", "user rm ada", "bolt"],
-        ["site residency add scans --country FI", "site residency rm scans", "FI"],
+        ["site data add scans --country FI", "site data rm scans", "FI"],
         ["site link set giga 417Mbit", "site link rm giga", "417"],
         ["site lend set giga --gpus 417", "site lend rm giga", "417"],
         ["site costs set --carbon 417", "site costs clear", "417"],
         ["site weights set --gpu-watts 417", "site weights reset", "417"],
-        ["reservation add r --account bolt --node b1 --duration 1h", "reservation rm r", "bolt"],
+        [
+            "reservation create r --account bolt --node b1 --duration 1h",
+            "reservation delete r",
+            "bolt",
+        ],
         ["job run --outputs result --name a --wait a.sh", "job files rm a", "results: 1 file"],
         ["backup site.bin", "backup site.bin --force", "is replaced"],
         ["site pause giga", "site leave giga --force", "lend rules"],

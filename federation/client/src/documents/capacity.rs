@@ -91,11 +91,11 @@ impl Listed for CapacityRow<'_> {
         "GPUS",
         "FREE",
         "GRANTED",
-        "OFFERED",
         "LARGEST NODES",
         "CPUS FREE",
         "MEMORY FREE",
         "LAST SEEN",
+        "OFFERED",
         "PLATFORM",
     ];
     const WIDE_HEADERS: &'static [&'static str] =
@@ -113,11 +113,11 @@ impl Listed for CapacityRow<'_> {
             Item::of(class.total),
             Item::of(class.free),
             Item::of(class.granted),
-            Item::maybe(self.offer_text()),
             Item::of(format!("{} × {}{remark}", class.nodes, class.node_gpus_max)),
             Item::of(cpus(class.cpu_milli_free, class.cpu_milli)),
             Item::of(memory(class.memory_mib_free, class.memory_mib)),
             Item::of(if site.own { "-".into() } else { heard(site.heard) }),
+            Item::maybe(self.offer_text()),
             Item::maybe(platforms(class)),
         ]
     }

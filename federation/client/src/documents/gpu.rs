@@ -96,10 +96,8 @@ document! {
 
 /// As [`jobs_text`], with the number of a job that has the GPU to itself.
 fn short_jobs_text(view: &GpuView) -> Option<String> {
-    if view.job_number == 0 || view.sharing_jobs.len() > 1 {
-        return jobs_text(view);
-    }
-    Some(view.job_number.to_string())
+    let alone = view.numbered_job.as_ref().filter(|_| view.sharing_jobs.len() <= 1);
+    alone.map(super::job::mention).or_else(|| jobs_text(view))
 }
 
 impl Listed for GpuView {

@@ -10,7 +10,7 @@ use specs::id::RequestId;
 use specs::job::elastic::ElasticSize;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{Cause, JobEndpoint};
-use specs::wire::client::{AttemptView, Gap, JobState, JobSubmitted, JobView};
+use specs::wire::client::{AttemptView, Gap, JobState, JobSubmitted, JobView, MentionedJob};
 use specs::wire::image::PullProgress;
 use specs::wire::listing::JobStatus;
 
@@ -120,11 +120,16 @@ pub fn short_id(job: &JobView) -> String {
     number(job).map_or_else(|| job.id.to_string(), |number| format!("{number}{}", elements(job)))
 }
 
+/// As [`short_id`], for another job.
+pub(super) fn mention(job: &MentionedJob) -> String {
+    let index = job.array_index.map(|index| format!("[{index}]"));
+    format!("{}{}", job.number, index.unwrap_or_default())
+}
+
 /// Replaces the ids of other jobs in a text about `job` with their numbers.
 pub fn with_numbers(text: &str, job: &JobView) -> String {
     let others = job.mentioned.iter();
-    others
-        .fold(text.to_owned(), |text, it| text.replace(&it.id.to_string(), &it.number.to_string()))
+    others.fold(text.to_owned(), |text, it| text.replace(&it.id.to_string(), &mention(it)))
 }
 
 /// How long the current or last attempt has run; none while the job waits.

@@ -48,7 +48,7 @@ pub struct JobFlags {
     #[arg(long, value_delimiter = ',', value_name = "MODEL")]
     model: Vec<String>,
     /// The least memory of each GPU, such as `80Gi`
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_parser = parse_memory, value_name = "SIZE")]
     gpu_memory: Option<String>,
     /// CPU architectures that the job runs on: amd64, arm64 or any [default at other sites: those of its image or its uploaded programs]
     #[arg(long, value_delimiter = ',', value_name = "ARCH")]
@@ -81,7 +81,7 @@ pub struct JobFlags {
     #[arg(long, alias = "mem", value_parser = parse_memory, value_name = "SIZE")]
     memory: Option<String>,
     /// Limit for the work folder and /tmp on each node, such as `200Gi`
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_parser = parse_memory, value_name = "SIZE")]
     disk: Option<String>,
     /// Share the job's nodes with no other job
     #[arg(long)]

@@ -383,7 +383,7 @@ fn gpu_view(
         withheld: gpu.withheld.clone(),
         job: lease.map(|lease| lease.job).or(sharing_jobs.first().copied()),
         sharing_jobs,
-        job_number: 0,
+        numbered_job: None,
         granted_to: grant.map(|grant| grant.home.clone()),
         proof: proof.and_then(proof_view),
         wanted: gpu.burn_in_request.as_ref().map(|request| request.tier),

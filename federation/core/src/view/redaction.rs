@@ -56,9 +56,14 @@ impl<'a> Redaction<'a> {
     /// The numbers of the jobs whose ids are in a text that has been redacted.
     pub fn mentioned(self, text: &str) -> impl Iterator<Item = MentionedJob> {
         text.match_indices(JobId::PREFIX).filter_map(move |(start, _)| {
-            let id: JobId = text.get(start..start + JOB_ID_BYTES)?.parse().ok()?;
-            Some(MentionedJob { id, number: self.state.jobs.get(&id)?.number()? })
+            self.mention(text.get(start..start + JOB_ID_BYTES)?.parse().ok()?)
         })
+    }
+
+    fn mention(self, id: JobId) -> Option<MentionedJob> {
+        let job = self.state.jobs.get(&id)?;
+        let array_index = (job.spec().array > 1).then_some(job.array_index);
+        Some(MentionedJob { id, number: job.array_number()?, array_index })
     }
 
     /// Redacts the dependencies in the spec of a job that another user has submitted.
@@ -105,7 +110,7 @@ impl<'a> Redaction<'a> {
     pub fn gpu(self, mut view: GpuView) -> GpuView {
         self.remove_hidden(&mut view.sharing_jobs);
         view.job = view.job.filter(|id| self.sees_job(*id)).or(view.sharing_jobs.first().copied());
-        view.job_number = view.job.and_then(|id| self.state.jobs.get(&id)?.number()).unwrap_or(0);
+        view.numbered_job = view.job.and_then(|id| self.mention(id));
         view.reservations.retain(|name| self.sees_reservation(name));
         if !self.principal.sees_all_accounts {
             self.text(&mut view.why);

@@ -39,11 +39,15 @@ fn capacity_is_blamed_only_if_free_gpus_would_start_the_job() {
 }
 
 #[test]
-fn an_idle_reserved_node_is_no_lack_of_capacity() {
+fn a_reserved_node_is_no_capacity_whether_it_is_busy_or_idle() {
     let mut site = site();
     site.add_node("n1", "b200", 2);
+    site.reason_of_new(1, job("acme", 1, 2));
     reserve(&mut site, "n1", 0);
-    assert_eq!(site.reason_of_new(1, job("acme", 1, 1)), "waits for nodes that are not reserved");
+    assert_eq!(site.reason_of_new(2, job("acme", 1, 1)), "waits for nodes that are not reserved");
+    site.finish(1);
+    site.poll();
+    assert_eq!(site.reason(2), "waits for nodes that are not reserved");
 }
 
 #[test]
@@ -54,6 +58,8 @@ fn a_job_for_a_peer_names_the_obstacle_at_that_peer() {
     spec.placement.sites = vec!["giga".parse().unwrap()];
     berlin.submit(2, spec);
     assert_eq!(berlin.reason(2), "waits for GPUs at a peer");
+    berlin.submit(3, JobSpec { excluded_nodes: vec!["n1".parse().unwrap()], ..job("acme", 1, 1) });
+    assert_eq!(berlin.reason(3), "waits for GPUs at a peer");
     let suspicion = Some(berlin.state.revision);
     berlin.state.agreed.peers.get_mut(&"giga".parse().unwrap()).unwrap().suspicion = suspicion;
     assert!(berlin.reason(2).starts_with("waits for giga: unreachable"), "{}", berlin.reason(2));

@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use federation_harness::{Process, free_port, stop_all};
+use federation_harness::{Lifetime, Process, free_port, stop_all};
 use federation_terminal::app::App;
 use federation_terminal::config::Config;
 use federation_terminal::error::{Failure, Outcome};
@@ -132,8 +132,19 @@ impl DevSites {
             note("this machine has no GPU, so the node declares two; jobs run on its CPUs");
             agent = agent.args(&["--declare", HOME_GPUS]);
         }
-        self.agents.push(workspace.start(&node, agent)?);
+        self.await_earlier_agent(&node_dir).await;
+        self.agents.push(workspace.start_for(&node, agent, Lifetime::Interrupted)?);
         Ok(())
+    }
+
+    /// The agent of a run that was killed may still be stopping its jobs.
+    async fn await_earlier_agent(&self, node_dir: &Path) {
+        let env = &self.workspace.env;
+        let limit = env.clock.now().after(START_SPAN);
+        let Ok(lock) = File::open(node_dir.join("lock")) else { return };
+        while lock.try_lock_shared().is_err() && env.clock.now() < limit {
+            env.sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn join(&self) -> Outcome<()> {

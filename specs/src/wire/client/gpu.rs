@@ -3,6 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::mention::MentionedJob;
 use crate::codec::Blob;
 use crate::gpu::measure::{DigestMismatch, SlowMetric};
 use crate::gpu::{BurnInResult, BurnInTier, GpuState, HealthLimits};
@@ -46,8 +47,8 @@ crate::message! {
         51 => differs: Vec<DigestMismatch>,
         /// The jobs that each have a fraction of it.
         60 => sharing_jobs: Vec<JobId>,
-        /// The number of `job`; zero if it has none, as a guest.
-        2000 => job_number: u64,
+        /// The number of `job`; absent if it has none, as a guest.
+        2000 => numbered_job: Option<MentionedJob>,
     }
 
     /// The user-facing content of a proof.

@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::gap::Gap;
+use super::mention::MentionedJob;
 use crate::codec::{Blob, OrDefault};
 use crate::fault::Fault;
 use crate::id::{Epoch, JobId, NodeId, RequestId, Revision, SiteId};
@@ -277,12 +278,6 @@ crate::message! {
         2001 => number: u64,
         /// The numbers of the jobs whose ids are in `reason`, or in the answer of `job why`.
         2002 => mentioned: Vec<MentionedJob>,
-    }
-
-    pub struct MentionedJob {
-        1 => id: JobId,
-        /// Each element of an array has its own.
-        2 => number: u64,
     }
 
     pub struct JobLogs {

@@ -30,7 +30,7 @@ impl GpuFlag {
 }
 
 pub(super) fn parse_gpus(text: &str) -> Result<GpuFlag, &'static str> {
-    let request = text.strip_prefix("gpu:").unwrap_or(text);
+    let request = if text == "gpu" { "1" } else { text.strip_prefix("gpu:").unwrap_or(text) };
     let (model, number) = request.split_once(':').map_or((None, request), |it| (Some(it.0), it.1));
     let amount = number.parse().ok().map(GpuAmount::Whole).or_else(|| share(number));
     let amount = amount.ok_or("write it as `2`, `b200:2`, or `0.5` for a share of one GPU")?;

@@ -280,6 +280,11 @@ pub(super) fn never_met(rule: &UnmetRule, spec: &JobSpec) -> Reason {
                 "no spec.placement.exclusive"
             },
         ),
+        UnmetRule::Class { nodes: 0 } if !spec.excluded_nodes.is_empty() => {
+            let constraint =
+                format!("has no GPU of {} outside the excluded nodes", wanted_classes(spec));
+            Reason::new(constraint, "fewer nodes in --exclude")
+        }
         UnmetRule::Class { nodes: 0 } => has_no_class(spec),
         UnmetRule::Class { nodes } => {
             too_few(*nodes, &format!("GPUs of {}", wanted_classes(spec)), spec)

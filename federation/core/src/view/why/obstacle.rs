@@ -8,17 +8,23 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use federation_state::rules::capacity::could_hold;
+use federation_state::rules::reservation::could_hold_part;
 use federation_state::rules::{fits, price_limit, shapes};
-use federation_state::state::{Job, State};
+use federation_state::state::{Job, JobPhase, State};
 use specs::job::JobSpec;
 use specs::unit::{Instant, Millis};
+use specs::wire::client::JobState;
 
 use super::home_exclusion::exclusion_at_home;
 use super::peer_sites::{self, exclusion};
 use super::{engines, files, node_sizes};
 use crate::leader::Leader;
 use crate::leader::placement::capacity_index::Shortage;
+use crate::view::client::job_state;
 use crate::view::reason::{CAPACITY, TURN, UNPLACED, own_obstacle, queued};
+
+const UNRESERVED: &str = "waits for nodes that are not reserved";
+const STORE: &str = "waits for a store that is up";
 
 /// The reason of a job, given the one of its [`job_view`](crate::job_view). It runs no placement,
 /// and its cost does not depend on the length of the queue.
@@ -41,10 +47,9 @@ pub fn job_reason(
     let is_explained = !of_view.starts_with(UNPLACED) && own_obstacle(state, job, spec).is_some();
     let is_due = !is_explained && job.rests(leader.wall()) == Millis::ZERO;
     let found = is_due.then(|| current(state, leader, now, job, spec));
-    // The counts of the index know neither proofs nor excluded nodes.
-    let is_counted = spec.needs.proof.is_none() && spec.excluded_nodes.is_empty();
-    let suits_home = is_counted && found.as_deref() == Some(CAPACITY);
-    if !suits_home && let Some(lasting) = lasting(state, leader, job, spec) {
+    if found.as_deref() != Some(CAPACITY)
+        && let Some(lasting) = lasting(state, leader, job, spec)
+    {
         return lasting.into();
     }
     found.map_or(of_view, |obstacle| queued(job, spec, leader.wall(), Some(obstacle)))
@@ -52,6 +57,11 @@ pub fn job_reason(
 
 /// What a placed job does, unless it simply runs its tasks.
 fn activity(state: &State, leader: &Leader, now: Instant, job: &Job) -> Option<String> {
+    let is_here = matches!(job.phase, JobPhase::Leased(_));
+    let is_starting = is_here && job_state(state, job) == JobState::Starting;
+    if is_starting && files::no_store(state, leader, job).is_some() {
+        return Some(STORE.into());
+    }
     let condition = leader.condition(now, state, job)?;
     match condition.silent_nodes.first() {
         Some(silent) => Some(format!("its node {} does not report", silent.node)),
@@ -87,7 +97,7 @@ fn lasting(state: &State, leader: &mut Leader, job: &Job, spec: &JobSpec) -> Opt
 /// The reason of a job that is due and within its quota. The home's reason comes first.
 fn current(state: &State, leader: &mut Leader, now: Instant, job: &Job, spec: &JobSpec) -> String {
     if spec.files.is_some() && files::no_store(state, leader, job).is_some() {
-        return "waits for a store that is up".into();
+        return STORE.into();
     }
     if leader.prefetches().is_waiting(job.id) {
         return "waits for its inputs to reach its nodes".into();
@@ -99,11 +109,20 @@ fn current(state: &State, leader: &mut Leader, now: Instant, job: &Job, spec: &J
 
 /// None if the home could not run the job even if it were empty.
 fn at_home(state: &State, leader: &mut Leader, job: &Job, spec: &JobSpec) -> Option<String> {
-    if !fits::may_be_here(state, spec) {
+    // The counts of the index know neither proofs nor excluded nodes.
+    let is_counted = spec.needs.proof.is_none() && spec.excluded_nodes.is_empty();
+    let site = state.site.as_ref().filter(|_| fits::may_be_here(state, spec))?;
+    if !is_counted && exclusion_at_home(state, leader, spec, site).is_some() {
         return None;
     }
     let text = match leader.shortage(state, spec) {
         None => return Some(despite_free_gpus(state, leader, job, spec)),
+        Some(Shortage::Gpus { total, .. })
+            if let barred @ 1.. = barred_gpus(state, leader, job, spec)
+                && total.saturating_sub(barred) < spec.gpus().0 =>
+        {
+            UNRESERVED
+        }
         Some(Shortage::Gpus { .. } | Shortage::Group { .. }) => CAPACITY,
         Some(Shortage::Rest { .. }) if spec.needs.exclusive => "waits for empty nodes",
         Some(Shortage::Rest { .. }) if spec.uses_host_network() || spec.has_fixed_ports() => {
@@ -119,13 +138,24 @@ fn at_home(state: &State, leader: &mut Leader, job: &Job, spec: &JobSpec) -> Opt
             if let Some(of_engines) = engines::main_obstacle(state, leader, job) {
                 return Some(of_engines);
             }
-            if exclusion_at_home(state, leader, spec, state.site.as_ref()?).is_some() {
+            if exclusion_at_home(state, leader, spec, site).is_some() {
                 return None;
             }
             "waits for nodes that are out of service"
         }
     };
     Some(text.into())
+}
+
+/// The suitable GPUs that reservations keep from the job. The first node of each stands for all.
+fn barred_gpus(state: &State, leader: &Leader, job: &Job, spec: &JobSpec) -> u32 {
+    let all = state.reservations.values();
+    let barring = all.filter(|it| it.bars(&job.account(), spec, leader.wall()));
+    let gpus = barring.filter_map(|reservation| {
+        let node = state.nodes.get(reservation.nodes.first()?)?;
+        could_hold_part(node, spec).then_some(node.gpus.len() * reservation.nodes.len())
+    });
+    u32::try_from(gpus.sum::<usize>()).unwrap_or(u32::MAX)
 }
 
 /// Names the first rule that can keep this job from free GPUs.
@@ -140,7 +170,7 @@ fn despite_free_gpus(state: &State, leader: &Leader, job: &Job, spec: &JobSpec) 
         return format!("waits behind {}, for which nodes are kept", claim.job);
     }
     if state.reserved.iter().next().is_some() {
-        return "waits for nodes that are not reserved".into();
+        return UNRESERVED.into();
     }
     TURN.into()
 }
