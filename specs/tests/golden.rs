@@ -117,6 +117,7 @@ const SOURCES: &[&str] = &[
     "wire/client/history",
     "wire/client/job",
     "wire/client/lending",
+    "wire/client/mention",
     "wire/client/node",
     "wire/client/overview",
     "wire/client/price",

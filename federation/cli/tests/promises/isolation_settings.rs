@@ -95,7 +95,7 @@ fn disk_limit_is_shown_and_survives_a_rerun() {
     let world = World::new();
     let site = world.site(SitePlan::small("berlin"));
     let script = world.file("#!/bin/sh\nexit 0\n");
-    let refused = site.run(&["job", "run", "--disk=2G", &script]);
+    let refused = site.run(&["job", "run", "--disk=2GiB", &script]);
     assert!(refused.err.contains("--disk") && refused.err.contains("`2Gi`"), "{refused:?}");
     let id = site.run(&["job", "run", "--disk=2Gi", "-o", "name", &script]).success();
     let again = site.run(&["job", "rerun", id.trim(), "-o", "name"]).success();
