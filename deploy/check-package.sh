@@ -68,7 +68,7 @@ is_ascending() { # versions…
     done
 }
 
-check "scripts pass shellcheck" shellcheck --external-sources deploy/*.sh deploy/stop-services deploy/debian/spillway.p* \
+check "scripts pass shellcheck" shellcheck -x -P SCRIPTDIR deploy/*.sh deploy/stop-services deploy/debian/spillway.p* \
     deploy/vm/*.sh deploy/helm/spillway/scripts/* gpu-agent/*.sh gpu-agent/daemon/tests/images/build.sh
 # The package runc conflicts with Docker's containerd.io.
 check "the manual installs no runc" lacks 'install .*runc' specs/manual/operate/containers.md
