@@ -32,6 +32,8 @@ const PREVIOUS_CONTEXT_FILE: &str = "previous-context";
 const HOME_GPUS: &str = "b200:2";
 const PEER_GPUS: &str = "b200:8";
 const LOOPBACK: &str = "127.0.0.1";
+/// Both sites assign the same ports to their jobs.
+const PEER_ADDRESS: &str = "127.0.0.2";
 const START_SPAN: Millis = Millis(60_000);
 /// An agent gives its jobs 5 s to end.
 const STOP_SPAN: Duration = Duration::from_secs(10);
@@ -116,8 +118,8 @@ impl DevSites {
         self.controllers.push(workspace.start(&format!("{name}-controller"), serve)?);
         let node = format!("{name}-node");
         let node_dir = workspace.dir.join(name).join("node");
-        let mut agent =
-            workspace.operator.agent(&node_dir, LOOPBACK).args(&["--address", LOOPBACK]);
+        let address = if name == PEER { PEER_ADDRESS } else { LOOPBACK };
+        let mut agent = workspace.operator.agent(&node_dir, LOOPBACK).args(&["--address", address]);
         let listed = workspace.finish(site.command(&["node", "ls", "-o", "name"])).await;
         self.check_processes()?;
         if listed?.trim().is_empty() {
