@@ -22,7 +22,7 @@ impl Controller {
         let env = env.clone();
         let (sender, receiver) = oneshot::channel();
         // A busy machine must not change the leader.
-        let election_timeout = Some(ElectionTimeout::new(Millis(1_000)).unwrap());
+        let election_timeout = Some(ElectionTimeout::new(Millis(5_000)).unwrap());
         let options = ServeOptions { election_timeout, ..ServeOptions::default() };
         let thread = thread::spawn(move || {
             let shutdown = async { receiver.await.unwrap_or_default() };

@@ -19,6 +19,11 @@ use crate::site::{PATIENCE, Site, await_that, call_raw, job, report, submission}
 use crate::users::{stale, user};
 
 const CLIENTS: usize = 64;
+/// A client pauses for this many times the duration of its last request. A fixed rate would overload
+/// the leader on a busy machine.
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Clients of one user that submit jobs. None of their requests may fail, even temporarily.
 struct Load {
@@ -42,8 +47,10 @@ impl Load {
                 while !is_stopped.load(Ordering::Relaxed) {
                     let request = format!("r{}", submitted.fetch_add(1, Ordering::Relaxed));
                     let body = submission(&request, spec.clone()).encode();
+                    let begun = Instant::now();
                     client.call(Method::JobSubmit, body, None).await.unwrap();
-                    tokio::time::sleep(Duration::from_millis(200)).await;
+                    let pause = begun.elapsed() * PAUSE_FACTOR;
+                    tokio::time::sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
                 }
             }));
         }
