@@ -6,6 +6,7 @@ import time
 from spillway_e2e.networks.lab import OUTSIDE, OUTSIDE_IPV6, ROUTER, NetworkTest, addresses, both
 
 FIXED_PORTS = [80, 8000, 29400, 29500]
+AZURE_WIRE_SERVER = "168.63.129.16"
 
 
 class PrivateNetworkTest(NetworkTest):
@@ -44,6 +45,16 @@ class PrivateNetworkTest(NetworkTest):
             self.assert_closed(tenant, closed)
         for service in services:
             self.assertEqual(service.ask("received", "acme", "guest"), ["0", "0"])
+
+    def test_the_public_metadata_address_of_azure_is_closed(self) -> None:
+        # The address is on the lab's own router, whose namespace has no route out.
+        self.lab.shell(f'test -z "$(ip route show default)"; ip address add {AZURE_WIRE_SERVER}/32 dev lo')
+        self.addCleanup(self.lab.shell, f"ip address delete {AZURE_WIRE_SERVER}/32 dev lo")
+        endpoints = both(32526, AZURE_WIRE_SERVER)
+        self.service(None, *endpoints)
+        self.assert_answers(self.service(1), endpoints, "service0")
+        for tenant in [self.job("acme"), self.guest(), self.job("acme", network="host")]:
+            self.assert_closed(tenant, endpoints)
 
     def test_lists_apply_to_running_jobs_and_separately_to_guests(self) -> None:
         for_jobs = both(3128, "127.0.0.1", "n1", "2001:db8:1::2")

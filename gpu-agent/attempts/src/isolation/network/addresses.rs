@@ -9,6 +9,8 @@ use specs::isolation::network::{NODE_ADDRESSES_MAX, NodeNetwork};
 
 pub(super) const JOB_LINK_PREFIX: &str = "spw";
 pub(super) const PROBE_LINK_PREFIX: &str = "spillway";
+/// Azure serves a machine's protected settings at this public address.
+const AZURE_WIRE_SERVER: Ipv4Addr = Ipv4Addr::new(168, 63, 129, 16);
 
 /// An address that other machines can use.
 pub(super) struct InterfaceAddress {
@@ -17,13 +19,15 @@ pub(super) struct InterfaceAddress {
     prefix: u32,
 }
 
-/// The private, shared, link-local and multicast addresses of RFC 6890 and RFC 4291.
-pub(super) fn private_ranges() -> [AddressRange; 9] {
+/// The private, shared, link-local and multicast addresses of RFC 6890 and RFC 4291, and the
+/// metadata services outside them.
+pub(super) fn private_ranges() -> [AddressRange; 10] {
     [
         ipv4_network(0, 0, 8),
         ipv4_network(10, 0, 8),
         ipv4_network(100, 64, 10),
         ipv4_loopback(),
+        IpAddr::from(AZURE_WIRE_SERVER).into(),
         ipv4_network(169, 254, 16),
         ipv4_network(172, 16, 12),
         ipv4_network(192, 168, 16),
