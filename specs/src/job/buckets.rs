@@ -112,17 +112,27 @@ pub fn split_path_and_url(value: &str) -> Option<(&str, &str)> {
     is_url(url).then_some((path, url))
 }
 
-/// Checks the name of a bucket. The error does not repeat it, because it may contain a password.
+/// Checks the name of a bucket, which Ceph's `TENANT:` may precede. The error does not repeat it,
+/// because it may contain a password.
 ///
 /// # Errors
 /// The rule for names.
 pub fn check_bucket_name(name: &str) -> Result<(), String> {
+    let name = without_tenant(name);
     let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it));
     let starts_well = name.starts_with(|it: char| it.is_ascii_alphanumeric());
     if is_plain && starts_well && (3..=63).contains(&name.len()) {
         return Ok(());
     }
     Err("a bucket's name has 3 to 63 letters, digits, `.`, `-` or `_`, and no port or login".into())
+}
+
+/// Digits after a colon are a port.
+fn without_tenant(name: &str) -> &str {
+    let Some((tenant, bucket)) = name.split_once(':') else { return name };
+    let is_plain = tenant.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
+    let is_port = bucket.bytes().all(|it| it.is_ascii_digit());
+    if is_plain && tenant.len() <= 64 && !is_port { bucket } else { name }
 }
 
 /// Checks that a key is also a relative path, and that no HTTP client or server would rewrite it.
@@ -151,14 +161,26 @@ mod tests {
 
     #[test]
     fn a_url_keeps_its_key_as_written() {
-        for text in ["s3://data/", "s3://data/a b/ü%20#1", "s3://data/year=2026/a..b/"] {
+        for text in
+            ["s3://data/", "s3://data/a b/ü%20#1", "s3://data/year=2026/a..b/", "s3://lab_2:data/"]
+        {
             assert_eq!(text.parse::<BucketUrl>().unwrap().to_string(), text);
         }
     }
 
     #[test]
     fn a_url_cannot_name_a_host_or_leave_its_bucket() {
-        for rest in ["", "..", "host:9000/a", "id:pw@data/a", "data/../b", "data//", "data/a//b"] {
+        for rest in [
+            "",
+            "..",
+            "host:9000/a",
+            "id:pw@data/a",
+            "data/../b",
+            "data//",
+            "data/a//b",
+            "a:b:data/",
+            "a:../",
+        ] {
             assert!(format!("s3://{rest}").parse::<BucketUrl>().is_err(), "{rest}");
         }
     }

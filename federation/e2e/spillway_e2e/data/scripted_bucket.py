@@ -1,5 +1,6 @@
-"""A read-only S3 server for what SeaweedFS cannot do: it holds any key, as Amazon S3 does, and fails on request."""
+"""An S3 server for what SeaweedFS cannot do: it holds any key, as Amazon S3 does, and fails on request."""
 
+import base64
 import hashlib
 import ssl
 import threading
@@ -32,6 +33,13 @@ class ScriptedBucket(ThreadingHTTPServer):
         self.denies = False
         self.is_truncated = False
         self.read_keys: list[str] = []
+        # As under a default retention of Object Lock, each write needs a checksum.
+        self.is_locked = False
+        # The second part of an upload gets this many answers "SlowDown".
+        self.slow_downs = 0
+        self.uploads = 0
+        self.parts: dict[int, bytes] = {}
+        self.paths: list[str] = []
         # Each request adds its header, or an empty text.
         self.authorizations: list[str] = []
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -68,7 +76,46 @@ class BucketHandler(BaseHTTPRequestHandler):
         elif url.query:
             self.answer(HTTPStatus.OK, bucket.listing(parse_qs(url.query).get("prefix", [""])[0]))
         else:
-            self.send_object(unquote(url.path.split("/", 2)[2]))
+            self.send_object(self.key())
+
+    def do_HEAD(self) -> None:
+        self.answer(HTTPStatus.NOT_FOUND)
+
+    def do_DELETE(self) -> None:
+        self.answer(HTTPStatus.NO_CONTENT)
+
+    def do_PUT(self) -> None:
+        bucket = self.server
+        bucket.paths.append(self.path)
+        content = self.rfile.read(int(self.headers["Content-Length"]))
+        part = int(parse_qs(urlsplit(self.path).query).get("partNumber", ["0"])[0])
+        checksum = base64.b64encode(hashlib.sha256(content).digest()).decode()
+        if bucket.is_locked and self.headers.get("x-amz-checksum-sha256") != checksum:
+            self.answer(HTTPStatus.BAD_REQUEST, b"<Error><Code>InvalidRequest</Code></Error>")
+            return
+        if part == 2 and bucket.slow_downs:
+            bucket.slow_downs -= 1
+            self.answer(HTTPStatus.SERVICE_UNAVAILABLE, b"<Error><Code>SlowDown</Code></Error>")
+            return
+        if part:
+            bucket.parts[part] = content
+        else:
+            bucket.objects[self.key()] = content
+        self.answer(HTTPStatus.OK, headers={"ETag": entity_tag(content), "x-amz-checksum-sha256": checksum})
+
+    def do_POST(self) -> None:
+        """Begins or completes the only multipart upload."""
+        bucket = self.server
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if "uploadId" in self.path:
+            bucket.objects[self.key()] = b"".join(content for _, content in sorted(bucket.parts.items()))
+            self.answer(HTTPStatus.OK, b"<Result><ETag>whole</ETag></Result>")
+            return
+        bucket.uploads += 1
+        self.answer(HTTPStatus.OK, b"<Result><UploadId>1</UploadId></Result>")
+
+    def key(self) -> str:
+        return unquote(urlsplit(self.path).path.split("/", 2)[2])
 
     def send_object(self, key: str) -> None:
         content = self.server.objects.get(key)

@@ -240,15 +240,53 @@ class ScriptedServer(ObjectTest):
         self.assertNotIn(key, said)
         self.assertEqual(files_with(self.home.directory, key.encode()), [])
 
+    def test_a_bucket_with_a_retention_gets_checksums(self) -> None:
+        self.bucket.is_locked = True
+        self.run_job("mkdir o && echo a >o/small && head -c 20M /dev/zero >o/large", "--outputs=o=s3://lab")
+        self.assertEqual(self.bucket.objects["small"], b"a\n")
+        self.assertEqual(self.bucket.objects["large"], bytes(20 * MIB))
+
+    def test_a_busy_server_does_not_restart_a_large_file(self) -> None:
+        self.bucket.slow_downs = 8
+        self.run_job("head -c 20M /dev/zero >large", "--outputs=large=s3://lab/large")
+        self.assertEqual([self.bucket.uploads, self.bucket.slow_downs], [1, 0])
+        self.assertEqual(self.bucket.objects["large"], bytes(20 * MIB))
+
+    def test_a_bucket_of_another_ceph_tenant_is_encoded_in_the_path(self) -> None:
+        bucket = self.serve("--unsigned", "--bucket=optics:*")
+        bucket.objects = {"in/a": b"x"}
+        self.run_job("true", "--input=data=s3://optics:lab/in", "--outputs=data/a=s3://optics:lab/out")
+        self.assertEqual(bucket.paths, ["/optics%3Alab/out"])
+
     def test_https_needs_a_trusted_certificate(self) -> None:
+        for is_authority in ["FALSE", "TRUE"]:
+            with self.subTest(is_authority):
+                self.check_certificate(is_authority)
+
+    def test_a_listed_certificate_needs_the_name_of_its_server(self) -> None:
+        tls, flag = self.self_signed("DNS:other.test", "TRUE")
+        bucket = self.serve("--unsigned", flag, tls=tls)
+        job = self.submit("true", "--input=s3://lab")
+        self.await_text(job, "not valid for name")
+        self.home.run("job", "cancel", job)
+        self.assertEqual(bucket.authorizations, [])
+
+    def self_signed(self, name: str, is_authority: str) -> tuple[ssl.SSLContext, str]:
+        """Returns the server's context, and the flag that trusts it."""
         folder = self.new_folder()
         create = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out cert -subj /CN=bucket"
-        create += " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+        create += f" -addext subjectAltName={name} -addext basicConstraints=CA:{is_authority}"
         subprocess.run(create.split(), cwd=folder, capture_output=True, check=True)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(folder / "cert", folder / "key")
-        self.serve("--unsigned", f"--ca={folder / 'cert'}", tls=tls).objects = {"a": b"x"}
+        return tls, f"--ca={folder / 'cert'}"
+
+    def check_certificate(self, is_authority: str) -> None:
+        tls, flag = self.self_signed("IP:127.0.0.1", is_authority)
+        self.serve("--unsigned", flag, tls=tls).objects = {"a": b"x"}
         self.assertEqual(self.imported_sums("s3://lab"), sums_of({"a": b"x"}))
         untrusted = self.serve("--unsigned", tls=tls)
-        self.await_text(self.submit("true", "--input=s3://lab"), "certificate")
+        job = self.submit("true", "--input=s3://lab")
+        self.await_text(job, "certificate")
+        self.home.run("job", "cancel", job)
         self.assertEqual(untrusted.authorizations, [])

@@ -6,7 +6,7 @@ use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, Checksum};
 use object_store::path::Path;
 use object_store::{BackoffConfig, RetryConfig, RetryError, StaticCredentialProvider};
 use reqwest::StatusCode;
@@ -41,6 +41,7 @@ const SHOWN_CHARS_MAX: usize = 100;
 pub(super) struct BucketClient {
     pub(super) s3: AmazonS3,
     pub(super) url: BucketUrl,
+    builder: AmazonS3Builder,
 }
 
 impl BucketClient {
@@ -50,8 +51,10 @@ impl BucketClient {
         url.check().map_err(refusal)?;
         let server = &order.server;
         let patience = if order.export.is_some() { WRITE_PATIENCE } else { READ_PATIENCE };
-        let http = BucketHttp::new(server, patience).map_err(|error| unusable(&error))?;
-        let endpoint = if server.is_virtual_hosted {
+        let http = BucketHttp::new(server, patience).map_err(|error| unusable(&*error))?;
+        // A host name cannot have the colon after a tenant of Ceph.
+        let is_virtual_hosted = server.is_virtual_hosted && !url.bucket.contains(':');
+        let endpoint = if is_virtual_hosted {
             server.url.trim_end_matches('/').replacen("://", &format!("://{}.", url.bucket), 1)
         } else {
             server.url.clone()
@@ -62,13 +65,27 @@ impl BucketClient {
             .with_credentials(Arc::new(provider))
             .with_skip_signature(order.keys.is_none())
             .with_endpoint(endpoint)
-            .with_virtual_hosted_style_request(server.is_virtual_hosted)
+            .with_virtual_hosted_style_request(is_virtual_hosted)
             .with_region(&server.region)
-            .with_bucket_name(&url.bucket)
+            // The signature covers the path as it is sent, and servers verify its encoded form.
+            .with_bucket_name(url.bucket.replace(':', "%3A"))
             .with_disable_bulk_delete(true)
             .with_retry(RETRY)
             .with_http_connector(http);
-        Ok(Self { s3: builder.build().map_err(|error| unusable(&error))?, url })
+        Self::build(builder, url)
+    }
+
+    /// A bucket with a default retention takes only writes with a checksum. Older servers refuse one.
+    pub(super) fn with_checksums(&self) -> Result<Self, Fault> {
+        Self::build(
+            self.builder.clone().with_checksum_algorithm(Checksum::SHA256),
+            self.url.clone(),
+        )
+    }
+
+    fn build(builder: AmazonS3Builder, url: BucketUrl) -> Result<Self, Fault> {
+        let s3 = builder.clone().build().map_err(|error| unusable(&error))?;
+        Ok(Self { s3, url, builder })
     }
 }
 
@@ -120,6 +137,11 @@ pub(super) fn request_fault(action: &str, key: &str, error: &object_store::Error
         return refusal(message + hint);
     }
     Fault::new(FaultCode::Unreachable, message)
+}
+
+/// Each server has its own code for a missing checksum, but all have this status.
+pub(super) fn may_lack_checksum(fault: &Fault) -> bool {
+    fault.code == FaultCode::InvalidArgument && fault.message.contains("the server answers 400")
 }
 
 fn credential(keys: Option<&BucketKeys>) -> Result<AwsCredential, Fault> {

@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use object_store::aws::AmazonS3;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{Attribute, Attributes, GetOptions, ObjectStore, ObjectStoreExt};
+use object_store::{Attribute, Attributes, GetOptions, ObjectStore, ObjectStoreExt, PutPayload};
 use reqwest::StatusCode;
 use specs::fault::Fault;
 use specs::job::buckets::COMPLETION_MARKER;
@@ -19,7 +19,7 @@ use specs::unit::Millis;
 use specs::wire::bucket::BucketProgress;
 use specs::wire::parts::InputFiles;
 
-use super::client::{BucketClient, has_status, location, request_fault};
+use super::client::{BucketClient, has_status, location, may_lack_checksum, request_fault};
 use super::export_plan::{ExportPlan, PlannedObject};
 use super::results::JoinedResults;
 use super::work::BucketWork;
@@ -34,6 +34,9 @@ const PARTS_MAX: u64 = 10_000;
 const COMPARED_BYTES_MIN: u64 = 256 << 10;
 /// The metadata of an object that has the BLAKE3 digest of its content.
 const DIGEST_METADATA: &str = "spillway-digest";
+/// A part is repeated for about two minutes, because its failure discards all parts of the file.
+const PART_RETRIES: u32 = 8;
+const PART_PAUSE: Millis = Millis(10_000);
 const ABORT_TRIES: u32 = 20;
 const ABORT_PAUSE: Millis = Millis(15_000);
 
@@ -53,6 +56,18 @@ struct OpenUpload {
 }
 
 pub(super) async fn run(
+    work: &Arc<BucketWork>,
+    client: BucketClient,
+    files: &InputFiles,
+) -> Result<(), Fault> {
+    let with_checksums = client.with_checksums()?;
+    match write_all(work, client, files).await {
+        Err(fault) if may_lack_checksum(&fault) => write_all(work, with_checksums, files).await,
+        outcome => outcome,
+    }
+}
+
+async fn write_all(
     work: &Arc<BucketWork>,
     client: BucketClient,
     files: &InputFiles,
@@ -164,10 +179,28 @@ impl Export<'_> {
         let bytes = part_bytes(file).min(file.entry.bytes - start);
         let _memory = self.work.reserve_memory(bytes).await;
         let content = self.results.read(file, start..start + bytes).await?;
-        let written = upload.s3.put_part(&upload.location, &upload.id, index, content).await;
-        let part = written.map_err(|error| write_fault(&upload.location, &error))?;
+        let part = upload.put_part(index, content).await?;
         self.work.advance(bytes, 0);
         Ok(part)
+    }
+}
+
+impl OpenUpload {
+    async fn put_part(&self, index: usize, content: PutPayload) -> Result<PartId, Fault> {
+        let mut retries = 0..PART_RETRIES;
+        loop {
+            let error =
+                match self.s3.put_part(&self.location, &self.id, index, content.clone()).await {
+                    Ok(part) => return Ok(part),
+                    Err(error) => error,
+                };
+            let fault = write_fault(&self.location, &error);
+            let is_gone = has_status(&error, &[StatusCode::NOT_FOUND]);
+            if is_gone || is_refusal(&fault) || retries.next().is_none() {
+                return Err(fault);
+            }
+            self.env.sleep(PART_PAUSE).await;
+        }
     }
 }
 

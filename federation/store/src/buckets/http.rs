@@ -1,5 +1,6 @@
 //! The HTTP client below `object_store`. It follows no redirect, and bounds every response.
 
+use std::error::Error;
 use std::io;
 use std::time::Duration;
 
@@ -9,9 +10,11 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use object_store::{ClientOptions, HeaderMap};
+use reqwest::StatusCode;
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, StatusCode};
 use specs::wire::bucket::BucketServer;
+
+use super::tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A page of 1,000 long keys fits, even if all their characters are escaped.
@@ -31,8 +34,7 @@ pub(super) struct RawPage {
 
 impl BucketHttp {
     /// Blocks on the disk, to read the machine's certificates.
-    pub(super) fn new(server: &BucketServer, patience: Duration) -> reqwest::Result<Self> {
-        let authorities = Certificate::from_pem_bundle(server.ca.as_bytes())?;
+    pub(super) fn new(server: &BucketServer, patience: Duration) -> Result<Self, Box<dyn Error>> {
         let builder = reqwest::Client::builder()
             .user_agent("spillway")
             .redirect(Policy::none())
@@ -45,9 +47,9 @@ impl BucketHttp {
             .read_timeout(patience);
         // Plain HTTP has to work on a machine without certificates.
         if server.url.starts_with("http://") {
-            return builder.tls_certs_only(authorities).build().map(Self);
+            return Ok(Self(builder.tls_certs_only([]).build()?));
         }
-        builder.tls_certs_merge(authorities).build().map(Self)
+        Ok(Self(builder.tls_backend_preconfigured(tls::client_config(&server.ca)?).build()?))
     }
 
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {

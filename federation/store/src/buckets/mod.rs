@@ -18,6 +18,7 @@ mod known_blocks;
 mod listing;
 mod reservation;
 mod results;
+mod tls;
 mod work;
 
 use std::collections::BTreeMap;

@@ -132,7 +132,10 @@ impl BucketEndpoint {
             ));
         }
         for pattern in &self.buckets {
-            let shortest_match = pattern.strip_suffix('*').map(|prefix| format!("{prefix:a<3}"));
+            let shortest_match = pattern.strip_suffix('*').map(|prefix| {
+                let width = prefix.find(':').map_or(0, |colon| colon + 1) + 3;
+                format!("{prefix:a<width$}")
+            });
             check_bucket_name(shortest_match.as_ref().unwrap_or(pattern))
                 .map_err(|rule| format!("{rule}; a final `*` makes it a prefix"))?;
         }
