@@ -131,7 +131,12 @@ web:
     # The page's host name. Without it, there is no Ingress.
     host: ""
     className: null
-    annotations: {}
+    # By default, ingress-nginx refuses a body above 1 MB, and ends a request after 60 s of silence.
+    annotations:
+      nginx.ingress.kubernetes.io/proxy-body-size: "0"
+      nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
+      nginx.ingress.kubernetes.io/proxy-send-timeout: "3600"
+      nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
     # The Secret with the certificate.
     tlsSecret: ""
     # Each endpoint and notebook gets a host name under this domain, such as `gpu-apps.example.net`.

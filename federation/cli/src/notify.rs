@@ -63,6 +63,9 @@ pub(crate) struct TransportArgs {
     /// A file with a bearer token for the webhook
     #[arg(long, conflicts_with = "smtp", value_name = "FILE")]
     webhook_token_file: Option<PathBuf>,
+    /// Add an Adaptive Card to each message; the default for a workflow of Microsoft Teams
+    #[arg(long, conflicts_with = "smtp")]
+    webhook_card: bool,
 }
 
 pub(crate) async fn run(app: &App, command: NotifyCommand) -> Outcome<()> {
@@ -103,7 +106,9 @@ impl TransportArgs {
     fn read(self) -> Outcome<Transport> {
         if let Some(path) = &self.webhook_url_file {
             let token = self.webhook_token_file.as_deref().map(read_secret).transpose()?;
-            return Ok(Transport::Webhook(Webhook::new(&read_secret(path)?, token.as_deref())?));
+            let webhook = Webhook::new(&read_secret(path)?, token.as_deref())?;
+            let webhook = if self.webhook_card { webhook.with_card() } else { webhook };
+            return Ok(Transport::Webhook(webhook));
         }
         let password = self.smtp_password_file.as_deref().map(read_secret).transpose()?;
         let login =

@@ -15,11 +15,14 @@ use crate::outbox::DeliveryError;
 const REQUEST_SPAN: Duration = Duration::from_secs(30);
 /// One message can cause these statuses, and must not block the others.
 const REFUSALS: [u16; 5] = [400, 409, 413, 422, 500];
+/// The workflows of Microsoft Teams. They answer 202 to any object, and post only an Adaptive Card.
+const TEAMS_DOMAINS: [&str; 2] = [".logic.azure.com", ".powerplatform.com"];
 
 pub struct Webhook {
     agent: Agent,
     uri: Uri,
     authorization: Option<HeaderValue>,
+    has_card: bool,
 }
 
 impl Webhook {
@@ -34,7 +37,15 @@ impl Webhook {
         let authorization = authorization
             .transpose()
             .map_err(|_| ClientError::usage("the webhook's token is not one line of text"))?;
-        Ok(Self { agent: http_client::agent(&uri, REQUEST_SPAN), uri, authorization })
+        let host = uri.host().unwrap_or_default().to_ascii_lowercase();
+        let has_card = TEAMS_DOMAINS.iter().any(|domain| host.ends_with(domain));
+        Ok(Self { agent: http_client::agent(&uri, REQUEST_SPAN), uri, authorization, has_card })
+    }
+
+    /// Adds an Adaptive Card to each message, whatever the URL is.
+    #[must_use]
+    pub fn with_card(self) -> Self {
+        Self { has_card: true, ..self }
     }
 
     pub(crate) fn send(&self, site: &SiteId, message: &Notification) -> Result<(), DeliveryError> {
@@ -43,7 +54,11 @@ impl Webhook {
         if let Some(value) = &self.authorization {
             request = request.header(header::AUTHORIZATION, value.clone());
         }
-        let response = request.send(document(site, message).to_string());
+        let mut document = document(site, message);
+        if self.has_card {
+            add_card(&mut document);
+        }
+        let response = request.send(document.to_string());
         let status = response
             .map_err(|error| DeliveryError::Unavailable(format!("{host}: {error}")))?
             .status();
@@ -80,6 +95,20 @@ fn document(site: &SiteId, message: &Notification) -> Value {
     })
 }
 
+/// A `TextRun` is not read as Markdown, unlike a `TextBlock`.
+fn add_card(document: &mut Value) {
+    let body = [("text", "bolder"), ("details", "default")].map(|(key, weight)| {
+        let run = json!({ "type": "TextRun", "text": document[key], "weight": weight });
+        json!({ "type": "RichTextBlock", "inlines": [run] })
+    });
+    document["type"] = json!("message");
+    document["attachments"] = json!([{
+        "contentType": "application/vnd.microsoft.card.adaptive",
+        "contentUrl": null,
+        "content": { "type": "AdaptiveCard", "version": "1.2", "body": body },
+    }]);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,5 +119,12 @@ mod tests {
             Notification { subject: "<!here> @all [a](b)".into(), ..Notification::default() };
         let text = &document(&"lab".parse().unwrap(), &message)["text"];
         assert_eq!(text, "[lab] _!here_ _all [a] (b)");
+    }
+
+    #[test]
+    fn only_the_hosts_of_teams_get_a_card_by_default() {
+        let hosts = ["a.westeurope.logic.azure.com:443", "a.api.PowerPlatform.com", "chat.example"];
+        let webhooks = hosts.map(|host| Webhook::new(&format!("https://{host}/a"), None).unwrap());
+        assert_eq!(webhooks.map(|webhook| webhook.has_card), [true, true, false]);
     }
 }

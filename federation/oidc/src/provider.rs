@@ -106,21 +106,32 @@ impl Provider {
     }
 
     fn scopes<'a>(&self, request: &AuthorizationRequest<'a>) -> Vec<&'a str> {
-        let mut scopes = vec!["openid"];
         if !request.scopes.is_empty() {
+            let mut scopes = vec!["openid"];
             scopes.extend(request.scopes.iter().map(String::as_str).filter(|it| *it != "openid"));
             return scopes;
         }
-        if self.scopes_supported.is_empty() {
-            scopes.extend(["profile", "email"]);
-        }
-        // Some providers refuse a scope that they do not know.
-        for scope in ["profile", "email", "groups", request.groups_claim] {
-            if !scopes.contains(&scope) && self.scopes_supported.iter().any(|it| it == scope) {
+        let mut scopes = self.standard_scopes();
+        for scope in ["groups", request.groups_claim] {
+            if !scopes.contains(&scope) && self.announces(scope) {
                 scopes.push(scope);
             }
         }
         scopes
+    }
+
+    /// The default scopes without those for groups.
+    #[must_use]
+    pub fn standard_scopes(&self) -> Vec<&'static str> {
+        let mut scopes = vec!["openid", "profile", "email"];
+        scopes
+            .retain(|it| *it == "openid" || self.scopes_supported.is_empty() || self.announces(it));
+        scopes
+    }
+
+    /// Some providers refuse a scope that they do not know.
+    fn announces(&self, scope: &str) -> bool {
+        self.scopes_supported.iter().any(|it| it == scope)
     }
 
     /// # Errors

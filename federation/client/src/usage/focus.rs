@@ -12,7 +12,7 @@ use crate::documents::to_json;
 type CellOf = fn(&TaggedRecord) -> String;
 
 /// Columns are only appended, because a script may select them by position.
-const COLUMNS: [(&str, CellOf); 39] = [
+const COLUMNS: [(&str, CellOf); 43] = [
     ("BilledCost", cost),
     ("BillingAccountId", home),
     ("BillingAccountName", home),
@@ -57,6 +57,10 @@ const COLUMNS: [(&str, CellOf); 39] = [
     ("SubAccountName", account),
     ("x_LostGpuHours", |it| hours(it.record.lost_micros)),
     ("x_LostCost", |it| billionths(Some(it.charged().totals().lost_nano_euros))),
+    ("ContractedUnitPrice", unit_price),
+    ("ListUnitPrice", unit_price),
+    ("SkuId", sku),
+    ("SkuPriceId", sku_price),
 ];
 
 pub fn header() -> Vec<u8> {
@@ -82,6 +86,29 @@ fn cost(tagged: &TaggedRecord) -> String {
     };
     let sign = if credit.is_reversal || credit.nano_euros == 0 { "" } else { "-" };
     format!("{sign}{}", billionths(Some(credit.nano_euros)))
+}
+
+/// The cost of a GPU-hour, including the energy that a host charges separately.
+fn unit_price(tagged: &TaggedRecord) -> String {
+    if is_credit(tagged) {
+        return String::new();
+    }
+    let record = tagged.charged();
+    let for_gpus = record.attempt.price.map_or(0, |price| price.0.saturating_mul(1_000));
+    let energy_price = record.rates.price.unwrap_or(0).saturating_mul(1_000);
+    let for_energy = scale(energy_price, record.millijoules, record.gpu_micros);
+    billionths(Some(for_gpus.saturating_add(for_energy)))
+}
+
+fn sku(tagged: &TaggedRecord) -> String {
+    if is_credit(tagged) { String::new() } else { text_cell(tagged.record.attempt.class.as_str()) }
+}
+
+fn sku_price(tagged: &TaggedRecord) -> String {
+    if is_credit(tagged) {
+        return String::new();
+    }
+    format!("{}/{}", seller(tagged), tagged.record.attempt.class)
 }
 
 fn quantity(tagged: &TaggedRecord, gpu_micros: u64) -> String {

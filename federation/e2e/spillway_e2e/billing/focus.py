@@ -61,3 +61,4 @@ class Focus(UsageTest):
             self.assertEqual([row["SubAccountId"], row["InvoiceIssuerName"]], ["acme", "berlin"])
             if row["ChargeCategory"] == "Usage":
                 self.assertAlmostEqual(float(row["BilledCost"]), 72 * float(row["PricingQuantity"]), places=6)
+                self.assertEqual([row["ListUnitPrice"], row["SkuPriceId"]], ["72.0", f"berlin/{row['SkuId']}"])

@@ -206,3 +206,10 @@ class Notifications(UsageTest):
         self.assertEqual(posts[0], posts[1])
         self.assertEqual(posts[0]["recipients"], [{"user": "ada", "email": None}])
         self.assertNotIn("hidden-path", sender.log.read_text())
+
+        self.assertNotIn("attachments", posts[0])
+        site.run("notify", "test", f"--webhook-url-file={site.directory}/url", "--webhook-card")
+        [attachment] = posts[3]["attachments"]
+        self.assertEqual(attachment["contentType"], "application/vnd.microsoft.card.adaptive")
+        texts = [block["inlines"][0]["text"] for block in attachment["content"]["body"]]
+        self.assertEqual([posts[3]["type"], *texts], ["message", posts[3]["text"], posts[3]["details"]])

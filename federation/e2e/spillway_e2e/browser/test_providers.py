@@ -177,3 +177,14 @@ def test_a_code_from_another_provider_is_not_passed_on(person: Visitor, callback
     started = person.context.request.get(f"{person.url}/auth/start?provider=campus", max_redirects=0)
     state = parse_qs(urlsplit(started.headers["location"]).query)["state"][0]
     expect_refusal(person.visit(f"/auth/callback{callback}code=1&state={state}"), "begun at another provider")
+
+
+def test_a_refused_scope_for_groups_is_left_out_once(person: Visitor) -> None:
+    requests = person.context.request
+    answer = requests.get(f"{person.url}/auth/start?provider=campus", max_redirects=0)
+    for scopes in ["openid profile email groups", "openid profile email"]:
+        query = parse_qs(urlsplit(answer.headers["location"]).query)
+        assert query["scope"] == [scopes]
+        refusal = f"{person.url}/auth/callback/campus?error=invalid_scope&state={query['state'][0]}"
+        answer = requests.get(refusal, max_redirects=0)
+    assert "sso set --scopes" in answer.text()

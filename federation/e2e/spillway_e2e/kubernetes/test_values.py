@@ -64,6 +64,11 @@ class Values(unittest.TestCase):
         pod = self.objects("StatefulSet", {"web.ingress": ingress})["berlin-web"]["spec"]["template"]["spec"]
         self.assertIn("--apps-domain=apps.test", pod["containers"][0]["args"])
 
+    def test_own_annotations_keep_the_limits_of_ingress_nginx_lifted(self) -> None:
+        ingress = {"host": "gpu.test", "annotations": {"team": "ml"}}
+        annotations = self.objects("Ingress", {"web.ingress": ingress})["berlin-web"]["metadata"]["annotations"]
+        self.assertEqual([annotations["team"], annotations["nginx.ingress.kubernetes.io/proxy-body-size"]], ["ml", "0"])
+
     def test_a_channel_adds_a_sender_with_its_own_token(self) -> None:
         flags = ["--webhook-url-file=/hook/url"]
         sets = self.objects("StatefulSet", {"notify": {"channel": "webhook", "flags": flags}})

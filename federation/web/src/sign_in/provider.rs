@@ -23,6 +23,7 @@ use crate::widgets::layout::redirect;
 
 /// How long a user may take at the provider.
 const SIGN_IN_SPAN: Millis = Millis(30 * 60_000);
+const INVALID_SCOPE: &str = "invalid_scope";
 
 specs::message! {
     /// A sign-in while the browser is at the provider.
@@ -34,6 +35,9 @@ specs::message! {
         3 => device_code: String,
         /// The stored name of the provider.
         1330 => provider: String,
+        /// The provider has refused the default scopes. Keycloak announces all scopes of its realm,
+        /// and refuses those that the client lacks.
+        2000 => is_second_try: bool,
     }
 }
 
@@ -70,21 +74,36 @@ pub(super) async fn confirm_login(request: &SignInRequest) -> ApiResult<Response
 
 async fn to_provider(request: &SignInRequest, next: &str, code: &str) -> ApiResult<Response> {
     let server = request.server();
-    let env = server.access.env();
     let registrations = Registrations::read(server).await?;
     let settings = registrations.select(request.parameters.text("provider"))?;
     let pending = PendingSignIn {
-        seed: Blob(env.random_bytes::<32>().into()),
+        seed: Blob(server.access.env().random_bytes::<32>().into()),
         next_page: next.into(),
         device_code: code.into(),
         provider: settings.name.clone(),
+        is_second_try: false,
     };
-    let takes_flag = settings.name.is_empty() && settings.scopes.is_empty();
+    authorize(request, &registrations, &pending).await
+}
+
+async fn authorize(
+    request: &SignInRequest,
+    registrations: &Registrations,
+    pending: &PendingSignIn,
+) -> ApiResult<Response> {
+    let server = request.server();
+    let env = server.access.env();
+    let settings = registrations.select(provider_name(&pending.provider))?;
     let provider = Provider::discover(&settings.issuer).await?;
+    let takes_flag = settings.name.is_empty() && settings.scopes.is_empty();
+    let mut scopes = if takes_flag { &request.state.oidc.scopes } else { &settings.scopes }.clone();
+    if scopes.is_empty() && pending.is_second_try {
+        scopes.extend(provider.standard_scopes().into_iter().map(str::to_owned));
+    }
     let url = provider.authorization_url(&AuthorizationRequest {
         client_id: &settings.client_id,
         redirect_uri: &registrations.redirect_uri(settings),
-        scopes: if takes_flag { &request.state.oidc.scopes } else { &settings.scopes },
+        scopes: &scopes,
         groups_claim: &settings.groups_claim,
         state: &pending.derive(&env, "state"),
         nonce: &base64_url(&env.crypto.sha256(&pending.public_key(request)?.0)),
@@ -100,6 +119,10 @@ pub(super) async fn finish(request: &SignInRequest) -> ApiResult<Response> {
     let server = request.server();
     let env = server.access.env();
     let pending = read_cookie(request, &env)?;
+    if request.parameters.text("error") == INVALID_SCOPE && !pending.is_second_try {
+        let pending = PendingSignIn { is_second_try: true, ..pending };
+        return authorize(request, &Registrations::read(server).await?, &pending).await;
+    }
     let signed_in = Box::pin(register(request, &pending)).await;
     let pin = pin_of(&env, &server.access.own_client().ca()).map_err(|error| internal(&error))?;
     let mut response = if pending.device_code.is_empty() {
@@ -142,7 +165,13 @@ async fn register(request: &SignInRequest, pending: &PendingSignIn) -> ApiResult
     if parameters.text("code").is_empty() {
         let why = [parameters.text("error"), parameters.text("error_description")].join(" ");
         let message = format!("the provider refuses the sign-in: {}", why.trim());
-        return Err(ApiError::new(FaultCode::Forbidden, message).with_hint("sign in again"));
+        let hint = match parameters.text("error") {
+            INVALID_SCOPE => {
+                "an admin names the client's scopes with `federation sso set --scopes`"
+            }
+            _ => "sign in again",
+        };
+        return Err(ApiError::new(FaultCode::Forbidden, message).with_hint(hint));
     }
     let public_key = pending.public_key(request)?;
     let registrations = Registrations::read(server).await?;

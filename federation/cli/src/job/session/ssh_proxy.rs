@@ -53,6 +53,8 @@ pub(crate) async fn run(app: &App, args: SshProxyArgs) -> Outcome<()> {
     let mut config = Config::default();
     config.keys = vec![key.into()];
     config.inactivity_timeout = None;
+    // AsyncSSH and WinSCP use OpenSSH's order of the arguments of a link only for such a banner.
+    config.server_id = russh::SshId::Standard("SSH-2.0-OpenSSH_compatible Spillway".into());
     let server =
         SshServer { client: client.clone(), job, target: None, listeners: BTreeMap::new() };
     let streams = tokio::io::join(tokio::io::stdin(), tokio::io::stdout());
