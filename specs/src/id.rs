@@ -1,8 +1,9 @@
 //! Names and numbers of things. A newtype for each, so that no two kinds can be confused.
 
+mod country;
 mod spelling;
 
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -11,6 +12,8 @@ use core::hash::{Hash, Hasher};
 use core::str::FromStr;
 
 use crate::codec::{DecodeError, Reader, Value, Wire, put_delimited};
+
+pub use country::Country;
 
 /// Longest name of a site, node, user or job, in bytes.
 pub const NAME_LEN_MAX: usize = 63;
@@ -348,47 +351,6 @@ impl AccountId {
             (0..=text.len()).filter(|end| text.as_bytes().get(*end).is_none_or(|it| *it == b'/'));
         // The ancestors of a valid account are valid.
         ends.filter_map(move |end| text.get(..end).map(Text::new).map(Self))
-    }
-}
-
-/// A country, as two capital letters of ISO 3166-1: `DE`. `EU` stands for any member of the Union.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Country([u8; 2]);
-
-impl Country {
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        core::str::from_utf8(&self.0).unwrap_or("??")
-    }
-}
-
-impl FromStr for Country {
-    type Err = ParseIdError;
-    fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        match text.as_bytes() {
-            &[a, b] if a.is_ascii_uppercase() && b.is_ascii_uppercase() => Ok(Self([a, b])),
-            other => {
-                let is_code = other.len() == 2 && other.iter().all(u8::is_ascii_alphabetic);
-                let error = ParseIdError::new("country (two capital letters, such as DE)", text);
-                Err(error.suggesting(is_code.then(|| text.to_ascii_uppercase())))
-            }
-        }
-    }
-}
-
-impl fmt::Display for Country {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
-    }
-}
-
-impl Value for Country {
-    const WIRE: Wire = Wire::Bytes;
-    fn put(&self, out: &mut Vec<u8>) {
-        self.as_str().to_string().put(out);
-    }
-    fn get(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        String::get(reader)?.parse().map_err(|_| DecodeError::Invalid("country"))
     }
 }
 

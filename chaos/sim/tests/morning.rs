@@ -269,6 +269,7 @@ impl Site {
             lend: vec![],
             trust: None,
             isolation: None,
+            is_country_stated: false,
         };
         let mut site = Self {
             state: State::default(),

@@ -54,6 +54,9 @@ specs::message! {
         1 => protocol: u32,
         /// The listener's build, for logs.
         2 => build: String,
+        /// From a controller to a user: the addresses of all controllers. Empty from earlier
+        /// releases.
+        2000 => controllers: Vec<String>,
     }
 
     /// The header that precedes the body of a request.

@@ -45,6 +45,18 @@ pub fn join_accept(
     parts(&[b"join-s", exporter, joiner.as_str().as_bytes(), bundle, inviter_bundle])
 }
 
+/// The bytes that a site signs when it asks a listed site for a peering.
+#[must_use]
+pub fn listed_request(exporter: &Exporter, bundle: &[u8]) -> Vec<u8> {
+    parts(&[b"listed-c", exporter, bundle])
+}
+
+/// The bytes that the listed site signs in its response.
+#[must_use]
+pub fn listed_accept(exporter: &Exporter, bundle: &[u8]) -> Vec<u8> {
+    parts(&[b"listed-s", exporter, bundle])
+}
+
 /// The bytes that an enrolling node proves.
 #[must_use]
 pub fn enrol_request(exporter: &Exporter, node: &NodeId, csr: &[u8]) -> Vec<u8> {
@@ -172,6 +184,8 @@ mod tests {
         let all = [
             join_request(&EXPORTER, &site("giga"), b""),
             join_signature(&EXPORTER, b""),
+            listed_request(&EXPORTER, b""),
+            listed_accept(&EXPORTER, b""),
             join_accept(&EXPORTER, &site("giga"), b"", b""),
             enrol_request(&EXPORTER, &node, b""),
             enrol_accept(&EXPORTER, &node, b"", b"", b"", &[]),

@@ -57,7 +57,10 @@ pub enum Refusal {
     #[error("the other side is {found}, expected {expected}")]
     Unexpected { found: String, expected: String },
     #[error("no authority in the chain has the pinned key")]
-    Pin,
+    Pin {
+        /// The hash of the key that the other side has presented instead.
+        found: Option<[u8; 32]>,
+    },
     #[error("the other side presented no certificate")]
     Missing,
     #[error("the certificate's path does not verify: {0}")]

@@ -87,6 +87,7 @@ struct ConnectionInner {
     class: String,
     dialed: bool,
     exporter: Exporter,
+    controllers: Vec<String>,
     /// Falls with each block of a file.
     block_priority: AtomicI32,
 }
@@ -111,6 +112,8 @@ pub(crate) struct Facts {
     pub(crate) class: String,
     pub(crate) dialed: bool,
     pub(crate) exporter: Exporter,
+    /// From the welcome of a controller.
+    pub(crate) controllers: Vec<String>,
 }
 
 impl fmt::Debug for Connection {
@@ -133,7 +136,7 @@ impl Eq for Connection {}
 
 impl Connection {
     pub(crate) fn new(env: Env, quinn: quinn::Connection, facts: Facts) -> Self {
-        let Facts { id, peer, peer_key, build, class, dialed, exporter } = facts;
+        let Facts { id, peer, peer_key, build, class, dialed, exporter, controllers } = facts;
         Self {
             inner: Arc::new(ConnectionInner {
                 quinn,
@@ -145,6 +148,7 @@ impl Connection {
                 class,
                 dialed,
                 exporter,
+                controllers,
                 block_priority: AtomicI32::new(0),
             }),
         }
@@ -306,6 +310,12 @@ impl Connection {
     #[must_use]
     pub fn exporter(&self) -> Exporter {
         self.inner.exporter
+    }
+
+    /// For a user's connection: the addresses of all controllers when it was opened.
+    #[must_use]
+    pub fn controllers(&self) -> &[String] {
+        &self.inner.controllers
     }
 
     /// Identifies this connection at both ends. Unlike the exporter, it may be shown to others.

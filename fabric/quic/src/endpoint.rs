@@ -99,6 +99,12 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// The hash of the other side's key, if that is not the pinned one.
+    #[must_use]
+    pub fn presented_key(&self) -> Option<[u8; 32]> {
+        if let Self::Untrusted(Refusal::Pin { found }) = self { *found } else { None }
+    }
+
     pub(crate) fn broken(error: impl fmt::Display) -> Self {
         Self::Broken(error.to_string())
     }

@@ -57,6 +57,11 @@ pub trait Service: Send + Sync + 'static {
         Box::pin(std::future::ready(()))
     }
 
+    /// The addresses of the site's controllers, which users are told when they connect.
+    fn controllers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Called when a connection that either end may use is established; must not block. Connections
     /// that redeem a token are not reported.
     fn connected(&self, connection: &Connection) {

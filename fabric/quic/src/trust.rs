@@ -13,6 +13,7 @@ use fabric_core::trust::{DenyList, Refusal};
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use specs::codec::Blob;
 use specs::id::{KeyId, SiteId};
+use specs::unit::Timestamp;
 use specs::wire::revocation::RevocationUpdate;
 use specs::wire::rotation::KeyChain;
 use tokio::sync::watch;
@@ -24,7 +25,12 @@ use crate::pki::certificate;
 #[derive(Debug)]
 pub struct TrustStore {
     state: watch::Sender<Arc<Trust>>,
+    /// When each site that is not trusted has last called, by the name in its certificate.
+    untrusted_callers: parking_lot::Mutex<BTreeMap<SiteId, Timestamp>>,
 }
+
+/// Most untrusted callers that are remembered. Anyone can present a certificate with any name.
+const UNTRUSTED_CALLERS_MAX: usize = 64;
 
 /// Notifies of each change.
 pub(crate) struct Changes {
@@ -107,7 +113,7 @@ impl Trust {
 
 impl Default for TrustStore {
     fn default() -> Self {
-        Self { state: watch::Sender::new(Arc::default()) }
+        Self { state: watch::Sender::new(Arc::default()), untrusted_callers: Default::default() }
     }
 }
 
@@ -116,6 +122,22 @@ impl TrustStore {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    pub(crate) fn note_untrusted_caller(&self, site: &SiteId, at: Timestamp) {
+        let mut callers = self.untrusted_callers.lock();
+        if callers.len() >= UNTRUSTED_CALLERS_MAX {
+            callers.clear();
+        }
+        callers.insert(site.clone(), at);
+    }
+
+    /// The names of the sites whose handshakes were refused since that time, because they are not
+    /// trusted.
+    #[must_use]
+    pub fn untrusted_callers(&self, since: Timestamp) -> Vec<SiteId> {
+        let callers = self.untrusted_callers.lock();
+        callers.iter().filter(|(_, at)| **at >= since).map(|(site, _)| site.clone()).collect()
     }
 
     /// Trusts an authority, given as DER, to speak for `site`; replaces the one it had, unless

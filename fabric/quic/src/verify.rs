@@ -342,6 +342,9 @@ impl Verifier {
         match verify_chain(&self.crypto, &trust, &chain, usage, expect, now) {
             Ok(_) => Ok(()),
             Err(refusal) => {
+                if let (Refusal::UnknownSite(site), Usage::Client) = (&refusal, usage) {
+                    self.trust.note_untrusted_caller(site, Timestamp(now.as_secs() * 1_000));
+                }
                 self.refusal.get_or_init(|| refusal.clone());
                 let other = OtherError(Arc::new(PlainRefusal(refusal)));
                 Err(Error::InvalidCertificate(CertificateError::Other(other)))

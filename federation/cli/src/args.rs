@@ -39,6 +39,7 @@ use crate::simulate::SimulateArgs;
 use crate::site::SiteCommand;
 use crate::site::lending::{ListCommand, LoanCommand};
 use crate::site::peering::{InviteArgs, JoinArgs};
+use crate::site_file::{SiteExportArgs, SiteFileArgs};
 use crate::status::StatusArgs;
 use crate::store::StoreCommand;
 use crate::usage::UsageCommand;
@@ -158,7 +159,7 @@ pub(crate) enum Command {
     Notify(NotifyCommand),
     /// Print a one-time token with which another site joins this one
     Invite(InviteArgs),
-    /// Join the site that issued a token
+    /// Join the site that issued a token, or the sites of a members file
     Join(JoinArgs),
     /// List this site and its peers, and configure lending and placement
     #[command(subcommand, alias = "peer")]
@@ -184,6 +185,12 @@ pub(crate) enum Command {
     /// Read and verify the log of changes, denied requests and reads of secrets
     #[command(subcommand)]
     Audit(AuditCommand),
+    /// Make the site's settings, accounts, users, prices and lend rules match a file
+    Apply(SiteFileArgs),
+    /// Show what `apply` would change; exits with 1 if there is anything
+    Diff(SiteFileArgs),
+    /// Print the site's settings, accounts, users, prices and lend rules as a file for `apply`
+    Export(SiteExportArgs),
     /// Diagnose problems of the site and suggest fixes; changes nothing
     Doctor(DoctorArgs),
     /// Save the state of a running site to a file

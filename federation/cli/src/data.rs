@@ -103,6 +103,7 @@ pub(crate) struct ReaderArgs {
 impl ResidencyArgs {
     /// None if no flag is given.
     fn rules(self) -> Option<DataResidency> {
+        crate::site::country::warn_of_unassigned(&self.countries);
         let rules = DataResidency { countries: self.countries, sites: self.sites };
         (self.anywhere || rules != DataResidency::default()).then_some(rules)
     }

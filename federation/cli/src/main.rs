@@ -31,6 +31,7 @@ mod replay;
 mod reservation;
 mod simulate;
 mod site;
+mod site_file;
 mod slurm;
 mod status;
 mod store;
@@ -61,7 +62,7 @@ use args::{Cli, Command};
 use context::renewal;
 use controller::{authority, backup, doctor, init, serve, upgrade};
 use help::{completion, spellings};
-use site::{capacity, lending, peering};
+use site::{capacity, lending, members, peering};
 use store::StoreCommand;
 
 /// A controller's state is many small allocations, made by one thread and freed by others.
@@ -249,7 +250,11 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Authority(command) => authority::run(app, command).await,
         Command::Upgrade(command) => upgrade::run(app, command).await,
         Command::Invite(args) => peering::invite(app, args).await,
-        Command::Join(args) => peering::join(app, args).await,
+        Command::Join(args) => Box::pin(peering::join(app, args)).await,
+        Command::Apply(args) => Box::pin(site_file::apply(app, args)).await,
+        Command::Diff(args) => Box::pin(site_file::diff(app, args)).await,
+        Command::Export(args) if args.member => members::print_entry(app).await,
+        Command::Export(args) => Box::pin(site_file::export(app, &args)).await,
         Command::Site(command) => site::run(app, command).await,
         Command::Node(command) => node::run(app, command).await,
         Command::Store(command) => store::run(app, command).await,

@@ -176,6 +176,7 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         storage,
         budget,
         price,
+        removes_priority_default: false,
     };
     let changed = client.call(rpc::QuotaSet, &request).await?;
     client.close().await;

@@ -12,6 +12,9 @@ pub trait Observer: Send + Sync {
 
     /// The client has renewed its certificate, which it keeps only in memory.
     fn renewed(&self, _credentials: &Credentials) {}
+
+    /// The site has controllers at these addresses, which the client did not know.
+    fn found_controllers(&self, _addresses: &[String]) {}
 }
 
 /// Discards all messages.

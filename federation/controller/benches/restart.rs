@@ -243,6 +243,7 @@ async fn build(dir: &Path, jobs: u64, gpus: u64, entries: u64) -> u64 {
         lend: vec![],
         trust: None,
         isolation: None,
+        is_country_stated: false,
     };
     let found = FoundSite { spec: Arc::new(site), address: "127.0.0.1:1".into() };
     apply(&mut probe, "site", [Command::FoundSite(found)].into_iter()).await;

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use fabric_quic::pki::{Credentials, key_facts};
 use federation_core::{
-    Command, FoundSite, PrepareAuthority, SetDefaultNotice, SetIsolation, SetRepairPolicy,
-    SetTrust, State, UpdateUser,
+    Command, FoundSite, PrepareAuthority, SetCountry, SetDefaultNotice, SetIsolation,
+    SetRepairPolicy, SetTrust, State, UpdateUser,
 };
 use specs::site::NOTICE_MAX;
 use specs::site::SiteSpec;
@@ -58,8 +58,10 @@ async fn found_once(
     address: &str,
 ) -> Result<(), String> {
     if shared.group.state().site.is_none() {
-        // Trust and isolation need a later version than the one at which a log starts.
-        let spec = Arc::new(SiteSpec { trust: None, isolation: None, ..(**spec).clone() });
+        // These fields need a later version than the one at which a log starts.
+        let spec =
+            SiteSpec { trust: None, isolation: None, is_country_stated: false, ..(**spec).clone() };
+        let spec = Arc::new(spec);
         let command = FoundSite { spec, address: address.to_owned() };
         shared.propose(Command::FoundSite(command)).await.map_err(|fault| fault.to_string())?;
     }
@@ -80,6 +82,10 @@ async fn found_once(
     shared.propose(command).await.map_err(|fault| fault.to_string())?;
     let command = Command::SetRepairPolicy(SetRepairPolicy { preempts_equal_priority: true });
     shared.propose(command).await.map_err(|fault| fault.to_string())?;
+    if spec.is_country_stated {
+        let command = Command::SetCountry(SetCountry { country: spec.country });
+        shared.propose(command).await.map_err(|fault| fault.to_string())?;
+    }
     let chain = shared.key_ring().chain().clone();
     if !chain.records.is_empty() {
         let command = Command::PrepareAuthority(PrepareAuthority { chain });

@@ -24,6 +24,7 @@ use crate::reachability::apps_addresses::AppsAddresses;
 use crate::reachability::peer_calls::{call_peer, keep_linked};
 use crate::reachability::peer_reports::ReportSender;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
+use crate::service::listed_sites;
 use crate::shared::{LeaderTerm, Shared};
 use crate::usage::{batches, signatures};
 
@@ -123,6 +124,7 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
         () = plan_loop(shared) => {}
         () = report_loops(shared, term) => {}
         () = member_loop(shared) => {}
+        () = Box::pin(listed_sites::dial_loop(shared)) => {}
         () = agent_tasks::run(shared) => {}
         () = removals::complete(shared) => {}
         () = Box::pin(sealing::reseal_loop(shared)) => {}

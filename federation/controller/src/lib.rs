@@ -60,6 +60,7 @@ pub use error::ControllerError;
 pub use federation_core::KNOWN;
 pub use federation_raft::{CutLog, ElectionTimeout, REACHABLE_SPAN};
 pub use serve::{METRICS_FILE, Ready, Reload, ServeOptions, serve};
+pub use service::check_provider;
 
 /// Builds the runtime for a controller or for a client of controllers.
 ///

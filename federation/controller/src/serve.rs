@@ -44,6 +44,7 @@ use crate::progress_watchdog::{self, ProgressCounters};
 use crate::reachability::agent_load::AgentLoad;
 use crate::reachability::connections::Connections;
 use crate::reachability::elections::RecentElections;
+use crate::reachability::listed_sites::ListedSiteObstacles;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
 use crate::reachability::wakeup_queue::WakeupQueue;
 use crate::reachability::{advertised_address, agent_redial, departures, removal_check};
@@ -356,6 +357,7 @@ fn assemble(
             awaits_store: built_in_store::to_run(&data_dir.dir, &data_dir.config).is_some().into(),
         },
         alarms: ProtocolAlarms::default(),
+        listed_sites: ListedSiteObstacles::default(),
         elections: RecentElections::default(),
         backups: Backups::of(&data_dir.dir),
         timings,

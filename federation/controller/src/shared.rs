@@ -38,6 +38,7 @@ use crate::reachability::apps_addresses::AppsAddresses;
 use crate::reachability::call_rates::CallRates;
 use crate::reachability::connections::Connections;
 use crate::reachability::elections::RecentElections;
+use crate::reachability::listed_sites::ListedSiteObstacles;
 use crate::reachability::peer_calls::PeerLink;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
 use crate::reachability::wakeup_queue::WakeupQueue;
@@ -96,6 +97,7 @@ pub(crate) struct Shared {
     pub(crate) free_space: FreeSpaceHistory,
     pub(crate) local: LocalInfo,
     pub(crate) alarms: ProtocolAlarms,
+    pub(crate) listed_sites: ListedSiteObstacles,
     pub(crate) elections: RecentElections,
     /// The states that are held for backups in progress.
     pub(crate) backups: Backups,

@@ -111,6 +111,7 @@ impl Site {
             lend: vec![],
             trust: None,
             isolation: None,
+            is_country_stated: false,
         };
         let leader = Leader::new(Instant(0), 1);
         let mut site = Self { state: State::default(), leader, now: Instant(0) };

@@ -89,6 +89,7 @@ fn site(nodes: u32, jobs: u32, accounts: u32, quotas: bool, gpus: u32) -> State 
         lend: vec![],
         trust: None,
         isolation: None,
+        is_country_stated: false,
     };
     let found = FoundSite { spec: Arc::new(spec_of), address: "berlin:1".into() };
     done(&mut state, Command::FoundSite(found));

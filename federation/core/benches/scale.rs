@@ -205,6 +205,7 @@ fn founded(nodes: u64) -> State {
         lend: vec![],
         trust: None,
         isolation: None,
+        is_country_stated: false,
     };
     let mut state = State::default();
     let found = FoundSite { spec: Arc::new(spec), address: "berlin:1".into() };

@@ -30,6 +30,8 @@ pub use federation_state::apply::breaker::limits;
 pub use federation_state::apply::burn_in::permitted;
 pub use federation_state::apply::effect::{Effect, JournalRecord, JournalRecords};
 pub use federation_state::apply::invariant::{Violation, check};
+pub use federation_state::apply::peering::countries::misplaced_data;
+pub use federation_state::apply::peering::listed::{check_listed, not_listed};
 pub use federation_state::apply::preemption::{PREEMPTIONS_MAX, SPARED_FOR};
 pub use federation_state::apply::remove_node::{in_use, waits_there};
 pub use federation_state::apply::restore::{RestorePlan, RestoreSummary, reign, restore};
@@ -71,7 +73,7 @@ pub use federation_state::rules::health::asks_for_proofs;
 pub use federation_state::rules::host_network::NetworkUser;
 pub use federation_state::rules::job_calls::{calling_lease, principal_of_attempt};
 pub use federation_state::rules::metering::batches::current_batch;
-pub use federation_state::rules::metering::closes::{closes_of, open_reason};
+pub use federation_state::rules::metering::closes::{closes_of, departure_closes_of, open_reason};
 pub use federation_state::rules::metering::gaps::{
     BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches,
 };
@@ -141,7 +143,7 @@ pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::job_cost::{CostPreview, check_hard_budget, cost_preview};
 pub use view::job_overview::{JobSelection, SelectedAdmission, select_jobs};
-pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
+pub use view::lending::{find_guests, lend_rule_command, lend_rules_command, rehearse_recalls};
 pub use view::logs::StoredStream;
 pub use view::notebooks::notebook_views;
 pub use view::notifications::{low_budget, notify_remark, sender_channel, watched_job};

@@ -12,6 +12,7 @@ mod files;
 mod image;
 mod isolation;
 mod lending;
+mod membership;
 mod network_faults;
 mod pushed_sets;
 mod rekeying;
@@ -32,8 +33,8 @@ use specs::codec::Blob;
 use specs::fault::Fault;
 use specs::gpu::{BurnInTier, GpuHealth, HealthLimits, ProofSummary};
 use specs::id::{
-    AccountId, ControllerId, Country, DataName, Epoch, GpuClass, GpuIndex, GrantId, Incarnation,
-    JobId, NodeId, RequestId, ReservationName, Revision, SiteId, TokenId,
+    AccountId, ControllerId, DataName, Epoch, GpuClass, GpuIndex, GrantId, Incarnation, JobId,
+    NodeId, RequestId, ReservationName, Revision, SiteId, TokenId,
 };
 use specs::job::dependency::Condition;
 use specs::job::packed::PackedSpec;
@@ -61,6 +62,7 @@ pub use files::*;
 pub use image::*;
 pub use isolation::*;
 pub use lending::*;
+pub use membership::*;
 pub use network_faults::*;
 pub use pushed_sets::*;
 pub use rekeying::*;
@@ -360,14 +362,6 @@ specs::message! {
         5 => expires_at: Timestamp,
     }
 
-    /// The facts that one site must know of another.
-    pub struct PeerRecord {
-        1 => site: SiteId,
-        2 => country: Country,
-        3 => ca: Blob,
-        4 => addresses: Vec<String>,
-    }
-
     /// Uses an invitation. Repeated by the same site, it changes nothing.
     pub struct AcceptPeer {
         1 => token: TokenId,
@@ -600,6 +594,8 @@ specs::message! {
         2 => max: Option<u32>,
         /// The priority of jobs that name none. Likewise.
         3 => default: Option<u32>,
+        /// Never below [`ClusterVersion::V35`].
+        2000 => removes_default: bool,
     }
 
     /// Limits the CPUs of an account's jobs without GPUs.

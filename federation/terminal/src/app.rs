@@ -7,12 +7,12 @@ use fabric_daemon::log::Reopen;
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use federation_client::documents::Listed;
-use federation_client::{Client, Target};
+use federation_client::{Client, Observer, Target};
 use specs::fault::Fault;
 use specs::unit::Millis;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{self, Config};
+use crate::config::{self, Config, UsedContext};
 use crate::error::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::options::{FormatArgs, Global};
 use crate::output::{Console, Output, Terminal, note};
@@ -136,7 +136,21 @@ impl App {
     }
 
     fn connect(&self, target: Target) -> Outcome<Client> {
-        Ok(Client::new(&self.env, target)?.observed_by(Arc::new(Console)))
+        let observer = CommandObserver(self.used_context());
+        let client = Client::new(&self.env, target)?.observed_by(Arc::new(observer));
+        Ok(if self.global.server.is_empty() { client.learning_controllers() } else { client })
+    }
+
+    /// None for a command that uses a token.
+    pub fn used_context(&self) -> Option<UsedContext> {
+        if self.uses_token() {
+            return None;
+        }
+        let path = self.config_path().ok()?;
+        let config = Config::load(&path).ok()?;
+        let (name, context) = config.pick(self.global.context.as_deref()).ok()?;
+        let credentials = context.credentials.clone();
+        Some(UsedContext { config: path, name: name.to_owned(), credentials })
     }
 
     pub fn output(&self, format: FormatArgs) -> Output {
@@ -159,6 +173,24 @@ impl App {
     /// The value of `--timeout`.
     pub fn timeout(&self) -> Option<Millis> {
         self.global.timeout
+    }
+}
+
+/// Prints a client's messages, and saves the controllers that it finds.
+struct CommandObserver(Option<UsedContext>);
+
+impl Observer for CommandObserver {
+    fn note(&self, text: &str) {
+        Console.note(text);
+    }
+
+    fn changed(&self) {
+        Console.changed();
+    }
+
+    fn found_controllers(&self, addresses: &[String]) {
+        // A context may be read-only.
+        let _ = self.0.as_ref().map(|context| context.add_servers(addresses));
     }
 }
 

@@ -129,6 +129,32 @@ impl Context {
     }
 }
 
+/// The context that a command connects with.
+#[derive(Debug, Clone)]
+pub struct UsedContext {
+    pub(crate) config: PathBuf,
+    pub(crate) name: String,
+    /// While a server runs, the name may be given to a context for another site.
+    pub(crate) credentials: PathBuf,
+}
+
+impl UsedContext {
+    /// Adds the addresses of controllers that the context lacks.
+    pub fn add_servers(&self, addresses: &[String]) -> Outcome<()> {
+        Config::change(&self.config, |config| {
+            let context = config.contexts.get_mut(&self.name);
+            let Some(context) = context.filter(|it| it.credentials == self.credentials) else {
+                return;
+            };
+            for address in addresses.iter().flat_map(|address| each_address(address)) {
+                if !context.servers.iter().any(|server| server == address) {
+                    context.servers.push(address.to_owned());
+                }
+            }
+        })
+    }
+}
+
 /// The path of the configuration file: the explicit one, or the default.
 pub(crate) fn path(
     explicit: Option<&Path>,

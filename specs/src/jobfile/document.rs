@@ -104,6 +104,28 @@ impl Tree {
         }
     }
 
+    /// The path of the first key or item without a value.
+    pub(super) fn first_null(&self) -> Option<Path> {
+        let (step, mut path) = match &self.kind {
+            Kind::Null => return Some(Path::default()),
+            Kind::List(items) => {
+                let mut items = items.iter().enumerate();
+                items.find_map(|(index, it)| Some((Step::Index(index), it.first_null()?)))?
+            }
+            Kind::Map(entries) => entries.iter().find_map(|(key, it)| {
+                let path = it.first_null()?;
+                Some((Step::Key(key.name.clone()), path))
+            })?,
+            Kind::Bool(_)
+            | Kind::Unsigned(_)
+            | Kind::Signed(_)
+            | Kind::Float(_)
+            | Kind::Text(_) => return None,
+        };
+        path.prepend(step);
+        Some(path)
+    }
+
     pub(super) fn has(&self, name: &str) -> bool {
         self.get(name).is_some()
     }

@@ -183,6 +183,22 @@ pub(super) fn check(tree: &Tree, kind: &str) -> Result<(), JobFileError> {
     }
 }
 
+/// Checks that the file states this version and this kind.
+pub(super) fn check_header(tree: &Tree, kind: &str) -> Result<(), JobFileError> {
+    for (key, expected) in [("apiVersion", API_VERSION), ("kind", kind)] {
+        let reason = match text_of(tree, key) {
+            Some(found) if found == expected => continue,
+            Some(found) => format!("expected `{expected}`, found `{}`", shown(found)),
+            None => "is missing".into(),
+        };
+        let hint = format!(
+            "this command reads a file with `apiVersion: {API_VERSION}` and `kind: {kind}`"
+        );
+        return Err(JobFileError::new(Path::of(key), reason).with_hint(hint));
+    }
+    Ok(())
+}
+
 fn without_version(tree: &Tree) -> Result<(), JobFileError> {
     let root = Path::default;
     if is_skypilot(tree) {

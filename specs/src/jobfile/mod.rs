@@ -66,7 +66,10 @@ pub use kubernetes_quantity::{
 pub use manifest::ManifestDocument;
 pub use outputs::{RawExport, RawOutput, RawOutputs};
 #[cfg(feature = "files")]
-pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_job, read_settings, read_settings_as};
+pub use parse::{
+    FILE_BYTES_MAX, Format, LARGE_FILE_BYTES_MAX, read, read_as, read_job, read_large_as,
+    read_settings, read_settings_as,
+};
 #[cfg(feature = "files")]
 pub use pitfalls::warnings;
 pub use pod::gang::{RawPodGang, RawPodHost, RawPodRole};

@@ -27,6 +27,9 @@ pub const FILE_BYTES_MAX: usize = 512 << 10;
 const DEPTH_MAX: usize = 32;
 /// Most values of a job file, aliases written out.
 pub(super) const VALUES_MAX: usize = 50_000;
+/// Longest text of a site's file, in bytes. It has room for the most users and accounts of a site.
+pub const LARGE_FILE_BYTES_MAX: usize = 32 << 20;
+const LARGE_VALUES_MAX: usize = 4_000_000;
 
 /// How a job file is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +94,32 @@ pub fn read_as<R: DeserializeOwned, T>(
     read_tree(&text, format, file_name, |tree| check_kind(&text, tree, file_name, kind), meant)
 }
 
+/// As [`read_as`], for a file of up to [`LARGE_FILE_BYTES_MAX`].
+///
+/// # Errors
+/// As [`read_as`], or the file is of another kind.
+pub fn read_large_as<R: DeserializeOwned, T>(
+    text: &str,
+    format: Format,
+    file_name: &str,
+    kind: &str,
+    meant: impl FnOnce(R) -> Result<T, JobFileError>,
+) -> Result<T, JobFileError> {
+    let text = plain(text);
+    check_length_within(&text, LARGE_FILE_BYTES_MAX)?;
+    let tree = parse_with(&text, format, large_yaml_options())
+        .map_err(|error| syntax_error(&text, file_name, error))?;
+    convert(&text, &tree, file_name, |tree| check_large(tree, kind), meant)
+}
+
+/// A key without a value is often a variable that a template has left empty.
+fn check_large(tree: &Tree, kind: &str) -> Result<(), JobFileError> {
+    foreign_formats::check_header(tree, kind)?;
+    let Some(path) = tree.first_null() else { return Ok(()) };
+    Err(JobFileError::new(path, "has no value")
+        .with_hint("write a value, or `{}` for an empty mapping, or remove the key"))
+}
+
 fn check_kind(text: &str, tree: &Tree, file_name: &str, kind: &str) -> Result<(), JobFileError> {
     foreign_formats::check(tree, kind)?;
     if kind != KIND {
@@ -140,7 +169,17 @@ fn read_tree<R: DeserializeOwned, T>(
             JobFileError::new(Path::default(), "the quotes around this command are part of it");
         return Err(placed(error, text, file_name, at));
     }
-    check(&tree).map_err(|error| {
+    convert(text, &tree, file_name, check, meant)
+}
+
+fn convert<R: DeserializeOwned, T>(
+    text: &str,
+    tree: &Tree,
+    file_name: &str,
+    check: impl FnOnce(&Tree) -> Result<(), JobFileError>,
+    meant: impl FnOnce(R) -> Result<T, JobFileError>,
+) -> Result<T, JobFileError> {
+    check(tree).map_err(|error| {
         let at = tree.find(error.path());
         placed(error, text, file_name, at)
     })?;
@@ -164,10 +203,14 @@ fn placed(error: JobFileError, text: &str, file_name: &str, at: Position) -> Job
 }
 
 pub(super) fn check_length(text: &str) -> Result<(), JobFileError> {
-    if text.len() <= FILE_BYTES_MAX {
+    check_length_within(text, FILE_BYTES_MAX)
+}
+
+fn check_length_within(text: &str, bytes_max: usize) -> Result<(), JobFileError> {
+    if text.len() <= bytes_max {
         return Ok(());
     }
-    let reason = format!("such a file is at most {FILE_BYTES_MAX} bytes, this is {}", text.len());
+    let reason = format!("such a file is at most {bytes_max} bytes, this is {}", text.len());
     Err(JobFileError::new(Path::default(), reason))
 }
 
@@ -227,9 +270,17 @@ fn lookalike(line: &str) -> Option<String> {
 /// Parses a text into a tree. Text that is not valid as YAML may still be a script, or TOML, since
 /// standard input has no file name.
 pub(super) fn parse(text: &str, format: Format) -> Result<Tree, Unreadable> {
+    parse_with(text, format, yaml_options())
+}
+
+fn parse_with(
+    text: &str,
+    format: Format,
+    options: serde_saphyr::Options,
+) -> Result<Tree, Unreadable> {
     let tree = match format {
         Format::Toml => return toml(text),
-        Format::Yaml => yaml(text),
+        Format::Yaml => yaml(text, options),
     };
     if tree.as_ref().is_ok_and(|tree| tree.has("apiVersion")) {
         return tree;
@@ -258,6 +309,22 @@ pub(super) fn yaml_options() -> serde_saphyr::Options {
     }
 }
 
+/// Many entries of such a file may refer to one anchor.
+fn large_yaml_options() -> serde_saphyr::Options {
+    serde_saphyr::options! {
+        strict_booleans: true,
+        with_snippet: false,
+        budget: serde_saphyr::budget! {
+            max_depth: DEPTH_MAX,
+            max_nodes: LARGE_VALUES_MAX,
+            max_events: 2 * LARGE_VALUES_MAX,
+            max_aliases: LARGE_VALUES_MAX,
+            max_merge_keys: LARGE_VALUES_MAX,
+            enforce_alias_anchor_ratio: false,
+        },
+    }
+}
+
 /// Empty documents are skipped, because many files end with `---`.
 pub(super) fn yaml_documents(
     text: &str,
@@ -268,8 +335,8 @@ pub(super) fn yaml_documents(
     Ok(documents.into_iter().map(Tree::from).collect())
 }
 
-fn yaml(text: &str) -> Result<Tree, Unreadable> {
-    let documents = yaml_documents(text, yaml_options())?;
+fn yaml(text: &str, options: serde_saphyr::Options) -> Result<Tree, Unreadable> {
+    let documents = yaml_documents(text, options)?;
     if let Some(complaint) = foreign_formats::several_documents(&documents) {
         return Err((complaint, Some(Position::START)));
     }

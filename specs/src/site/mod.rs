@@ -93,6 +93,7 @@ crate::message! {
     }
 
     /// Changes the settings of the site and returns them. Absent fields are unchanged.
+    #[derive(Default)]
     pub struct SiteSetRequest {
         1 => terms: TermsChange,
         /// In place of all rules.
@@ -105,6 +106,7 @@ crate::message! {
         1160 => network_check_nodes: Option<u32>,
         /// See [`SiteSettings::token_ttl_max`].
         1350 => token_ttl_max: Option<Millis>,
+        2000 => country: Option<Country>,
     }
 
     pub struct LendRules {
@@ -132,6 +134,10 @@ crate::message! {
         1160 => network_check_nodes: u32,
         /// The longest lifetime of the tokens that users create. Zero if they may create none.
         1350 => token_ttl_max: Millis,
+        /// Absent from controllers of earlier releases.
+        2000 => country: Option<Country>,
+        /// After a change of the country: what has not followed it.
+        2001 => remarks: Vec<String>,
     }
 
     /// A site as its operator set it up.
@@ -147,6 +153,17 @@ crate::message! {
         /// Absent below [`ClusterVersion::ISOLATION`](crate::version::ClusterVersion::ISOLATION),
         /// and until an operator sets it.
         100 => isolation: Option<IsolationPolicy>,
+        /// An operator has named the country. False below
+        /// [`ClusterVersion::V35`](crate::version::ClusterVersion::V35).
+        2000 => is_country_stated: bool,
+    }
+}
+
+impl SiteSpec {
+    /// True if the country may be only the default of `federation init`.
+    #[must_use]
+    pub fn is_country_assumed(&self) -> bool {
+        !self.is_country_stated && self.country == Country::assumed()
     }
 }
 

@@ -29,6 +29,9 @@ crate::message! {
         4 => last_batches: Vec<LastBatch>,
         5 => first_signature: Blob,
         6 => second_signature: Blob,
+        /// Present if the peering has ended at this time, within the last of the months. The close
+        /// then covers only the records up to it.
+        2000 => departed_at: Option<Timestamp>,
     }
 
     /// The part of a report that closes months. Most reports have only the first field.
@@ -42,5 +45,9 @@ crate::message! {
         3 => proposal: Option<MonthClose>,
         /// With both signatures: the next close that the recipient lacks.
         4 => signed: Option<MonthClose>,
+        /// The sender has agreed to end the peering, and can bill nothing more.
+        2000 => is_departing: bool,
+        /// It has stored the close of that departure.
+        2001 => has_departure_close: bool,
     }
 }

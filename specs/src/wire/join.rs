@@ -6,13 +6,15 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::codec::Blob;
-use crate::id::{Incarnation, KeyId, NodeId, SiteId, TokenId};
+use crate::id::{Country, Incarnation, KeyId, NodeId, SiteId, TokenId};
 use crate::unit::Millis;
 
 /// Version of [`SiteBundle`] that this build writes.
 pub const BUNDLE_VERSION: u32 = 1;
 /// Most addresses that a bundle or an answer may name.
 pub const ADDRESSES_MAX: usize = 16;
+/// Most sites in a members file.
+pub const LISTED_SITES_MAX: usize = 256;
 
 crate::message! {
     /// The information that sites exchange when they become peers.
@@ -49,6 +51,29 @@ crate::message! {
         1 => bundle: Blob,
         /// A MAC over the connection and both bundles, under the token's key.
         2 => proof: Blob,
+    }
+
+    /// A site as a members file lists it.
+    pub struct ListedSite {
+        1 => site: SiteId,
+        2 => country: Country,
+        3 => addresses: Vec<String>,
+        /// SHA-256 of the current public key of its authority.
+        4 => key_hash: Blob,
+    }
+
+    /// A bundle that its site's authority has signed for one connection.
+    pub struct SignedBundle {
+        /// An encoded [`SiteBundle`].
+        1 => bundle: Blob,
+        2 => signature: Blob,
+    }
+
+    /// Asks for a peering without a token. The answer is the recipient's [`SignedBundle`].
+    pub struct ListedJoin {
+        1 => caller: SignedBundle,
+        /// What the caller's file says of the recipient.
+        2 => expected: ListedSite,
     }
 
     /// Redeems an enrolment: asks for a certificate for one node.

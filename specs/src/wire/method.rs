@@ -207,6 +207,10 @@ methods! {
         Client Administer Changes Leader 4_096 10_000 FIRST;
     122 SiteJoin "site.join" (SiteJoin -> SiteJoined)
         Client Administer Changes Leader 16_384 30_000 FIRST;
+    2050 SiteJoinListed "site.join-listed" (ListedSites -> Empty)
+        Client Administer Changes Leader 0x4_0000 10_000 V35;
+    2051 SiteAccept "site.accept" (AcceptPeerCountry -> Empty)
+        Client Administer Changes Leader 4_096 10_000 V35;
     123 GrantList "grant.list" (Page -> GrantViews) Client Read Reads Stale 4_096 10_000 FIRST;
     124 LoanList "loan.list" (Page -> LoanViews) Client Read Reads Stale 4_096 10_000 FIRST;
     125 Capacity "capacity.show" (Empty -> SiteViews) Client Read Reads Stale 4_096 10_000 FIRST;
@@ -365,7 +369,7 @@ methods! {
     432 SecretList "secret.list" (Empty -> SecretViews)
         Client Read Reads Leader 4_096 10_000 TENANT_SEPARATION;
     660 LendSet "lend.set" (LendRuleRequest -> RecalledGuests)
-        Client Administer Changes Leader 4_096 10_000 FIRST;
+        Client Administer Changes Leader 0x4_0000 10_000 FIRST;
     661 LoanRecall "loan.recall" (RecallRequest -> RecalledGuests)
         Client Operate Changes Leader 0x10_0000 10_000 FIRST;
     662 SitePause "site.pause" (PeeringRequest -> Empty)
@@ -560,6 +564,8 @@ methods! {
     // Holders of a token. `wire::join`.
     500 JoinRedeem "join.redeem" (JoinRequest -> JoinAccept)
         Token Internal Changes Leader 0x1_0000 15_000 FIRST;
+    2052 JoinListed "join.listed" (ListedJoin -> SignedBundle)
+        Token Internal Changes Leader 0x2_0000 15_000 V35;
     501 EnrolRedeem "enrol.redeem" (EnrolRequest -> EnrolAccept)
         Token Internal Changes Leader 0x1_0000 15_000 FIRST;
     502 CertificateRenew "certificate.renew" (RenewRequest -> RenewAccept)

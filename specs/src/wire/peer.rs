@@ -273,6 +273,9 @@ crate::message! {
         1120 => offers: Vec<LendOffer>,
         /// Present from a change of the home's key until the host has obeyed the current one.
         1440 => former: Option<super::rotation::FormerRevisions>,
+        /// The host has `ClusterVersion::V35`. It follows the countries of its peers, and closes the
+        /// last month of a peering.
+        2000 => follows_countries: bool,
     }
 
     /// The GPUs of a class that a home could use. An offer reserves nothing.

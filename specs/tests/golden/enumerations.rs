@@ -15,6 +15,7 @@ use specs::site::PeeringStage;
 use specs::site::{GuestPolicy, Trust};
 use specs::usage::{RecordStatus, UsageKind};
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
+use specs::wire::client::CallerKind;
 use specs::wire::client::{
     AuditDefectKind, BucketTaskState, DataState, GapKind, GpuAllocation, GpuFitness, HashState,
     JobGroup, JobState, KeyKind, NodeState, NotifyChannel, RecordLog, ResultState, UsageView,
@@ -66,6 +67,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         NetworkVerdict,
         PairEnd,
         PeeringStage,
+        CallerKind,
         JobState,
         OutlierSeverity,
         LogStream,

@@ -2,8 +2,8 @@
 
 use specs::codec::Blob;
 use specs::id::{Incarnation, TokenId};
-use specs::wire::join;
 use specs::wire::rotation::{KeyChain, ReportKeys, RotationRecord};
+use specs::wire::{client, join};
 
 use super::values::{node, site};
 use super::{Sample, sample};
@@ -22,6 +22,16 @@ pub(crate) fn all() -> Vec<Sample> {
             version: 1,
             chain: Some(key_chain()),
             former: vec![Blob(vec![13; 32])],
+        }),
+        sample(&listed_site()),
+        sample(&signed_bundle()),
+        sample(&awaited_site()),
+        sample(&unknown_caller()),
+        sample(&join::ListedJoin { caller: signed_bundle(), expected: listed_site() }),
+        sample(&client::ListedSites { sites: vec![listed_site()] }),
+        sample(&client::AcceptPeerCountry {
+            peer: listed_site().site,
+            country: listed_site().country,
         }),
         sample(&join::JoinRequest {
             token,
@@ -61,4 +71,25 @@ pub(crate) fn key_chain() -> KeyChain {
         signature: Blob(vec![12; 4]),
     };
     KeyChain { records: vec![record] }
+}
+
+fn listed_site() -> join::ListedSite {
+    join::ListedSite {
+        site: "giga".parse().unwrap(),
+        country: "FR".parse().unwrap(),
+        addresses: vec!["giga.example:7000".into()],
+        key_hash: Blob(vec![1]),
+    }
+}
+
+fn signed_bundle() -> join::SignedBundle {
+    join::SignedBundle { bundle: Blob(vec![2]), signature: Blob(vec![3]) }
+}
+
+pub(crate) fn awaited_site() -> client::AwaitedSite {
+    client::AwaitedSite { listed: listed_site(), obstacle: "no answer".into(), is_mismatch: true }
+}
+
+pub(crate) fn unknown_caller() -> client::UnknownCaller {
+    client::UnknownCaller { kind: client::CallerKind::Store, name: "s2".into() }
 }

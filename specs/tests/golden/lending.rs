@@ -1,13 +1,13 @@
 //! Messages about lend rules, recalls and peerings.
 
 use specs::id::{Epoch, GrantId, JobId};
-use specs::site::{LendTerms, Notice, PeeringStage};
+use specs::site::{LendRules, LendTerms, Notice, PeeringStage};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::{
     LendRuleRequest, LoanView, PeeringRequest, PeeringView, RecallRequest, RecallView,
 };
 
-use super::values::{job, site};
+use super::values::{job, lend_rule, site};
 use super::{Sample, sample};
 
 pub(crate) const SPAN: Option<Millis> = Some(Millis(300_000));
@@ -31,6 +31,7 @@ pub(crate) fn all() -> Vec<Sample> {
             min_run: Some(Millis(60_000)),
             weight: Some(3),
             is_dry_run: true,
+            all: Some(LendRules { rules: vec![lend_rule()] }),
         }),
         sample(&RecallRequest { jobs: vec!["train".to_owned()], peer: Some(site("giga")) }),
         sample(&PeeringRequest {

@@ -193,6 +193,7 @@ const FORMER: FormerRevisions = FormerRevisions { obeyed: Revision(83), seen: Re
 
 fn peer_report() -> peer::PeerReport {
     peer::PeerReport {
+        follows_countries: true,
         host: site("giga"),
         revision: Revision(85),
         question: HeartbeatSeq(902),

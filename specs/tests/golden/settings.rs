@@ -33,6 +33,7 @@ pub(crate) fn all() -> Vec<Sample> {
             repair_preemption: Some(true),
             network_check_nodes: Some(8),
             token_ttl_max: Some(Millis(9)),
+            country: "CH".parse().ok(),
         }),
         sample(&SiteSettings {
             terms: terms(),
@@ -44,6 +45,8 @@ pub(crate) fn all() -> Vec<Sample> {
             network_check_nodes: 8,
             token_ttl_max: Millis(9),
             unfenced_gang_nodes: 64,
+            country: "CH".parse().ok(),
+            remarks: vec!["giga keeps DE".into()],
         }),
     ]
 }

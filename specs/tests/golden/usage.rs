@@ -227,6 +227,7 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
             unknown: Some("user ada".into()),
             goodput: Some(goodput()),
             awaited_peers: vec!["giga".parse().unwrap()],
+            departed_peers: vec!["giga".parse().unwrap()],
         }),
         sample(&goodput()),
         sample(&goodput().losses[0]),
@@ -247,6 +248,7 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
             authorities: vec![Blob(vec![1])],
             batches: vec![entry],
             awaited_peers: vec!["giga".parse().unwrap()],
+            departed_peers: vec!["giga".parse().unwrap()],
             cursor,
             missing: 1,
         }),
@@ -265,6 +267,7 @@ fn close() -> MonthClose {
         }],
         first_signature: Blob(vec![3]),
         second_signature: Blob(vec![4]),
+        departed_at: Some(Timestamp(5)),
     }
 }
 
@@ -274,6 +277,8 @@ fn closing() -> ClosingReport {
         draft: Some(close()),
         proposal: Some(close()),
         signed: Some(close()),
+        is_departing: true,
+        has_departure_close: true,
     }
 }
 

@@ -315,6 +315,7 @@ pub(crate) fn vocabulary() -> Vec<Sample> {
             lend: vec![lend_rule()],
             trust: Some(Trust::Declared),
             isolation: Some(isolation::policy()),
+            is_country_stated: true,
         }),
         sample(&health_proof()),
         sample(&signed_proof()),
@@ -852,11 +853,25 @@ pub(crate) fn site_view() -> client::SiteView {
         disputes: vec![super::usage::dispute()],
         key_fingerprint: "sha256:01".into(),
         former_fingerprints: vec!["sha256:02".into()],
+        announced_country: Some(country("CH")),
+        is_country_assumed: true,
+        is_older: true,
+    }
+}
+
+fn site_views() -> client::SiteViews {
+    client::SiteViews {
+        revision: Revision(82),
+        sites: vec![site_view()],
+        awaited: vec![joins::awaited_site()],
+        former_peers: vec![site("paris")],
+        unknown_callers: vec![joins::unknown_caller()],
     }
 }
 
 pub(crate) fn link_error() -> client::LinkError {
     client::LinkError {
+        is_refusal: true,
         inbound: true,
         why: "no answer in 3 s".to_owned(),
         at: Timestamp(1_780_000_000_010),
@@ -915,6 +930,7 @@ fn health_limits_view() -> client::HealthLimitsView {
 
 fn set_quota_request() -> client::SetQuotaRequest {
     client::SetQuotaRequest {
+        removes_priority_default: true,
         account: account(),
         limit: Some(limit()),
         weight: 3,
@@ -974,7 +990,7 @@ pub(crate) fn client_nodes_and_sites() -> Vec<Sample> {
         }),
         sample(&health_limits_view()),
         sample(&site_view()),
-        sample(&client::SiteViews { revision: Revision(82), sites: vec![site_view()] }),
+        sample(&site_views()),
         sample(&client::SiteInvite { peer: Some(site("giga")), ttl: Millis(7_200_000) }),
         sample(&client::SiteJoin { token: "spw1.other".to_owned(), replaces_key: true }),
         sample(&client::SiteJoined {

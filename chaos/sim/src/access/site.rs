@@ -232,5 +232,6 @@ fn site_spec(site: usize) -> SiteSpec {
         lend: vec![lend],
         trust: None,
         isolation: None,
+        is_country_stated: false,
     }
 }

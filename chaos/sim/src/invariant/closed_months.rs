@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use federation_core::{State, closes_of};
+use federation_core::{State, closes_of, departure_closes_of};
 use specs::codec::Message;
 use specs::id::SiteId;
 use specs::site::PeeringStage;
@@ -65,6 +65,19 @@ pub(crate) fn at_the_end(month: &WatchedMonth, sites: &[SiteBooks<'_>]) -> Broke
             let fault = close.as_ref().and_then(|close| pair.fault_in_chains(close, books));
             found
                 .extend(fault.map(|fault| (COMPLETE, format!("{:?}: {fault}", books.state.own()))));
+        }
+    }
+    found
+}
+
+/// The close of a departure is complete too, unless the sites have joined again.
+pub(crate) fn of_departures(month: &WatchedMonth, sites: &[SiteBooks<'_>]) -> BrokenProperties {
+    let mut found = BrokenProperties::new();
+    for pair in pairs(month.span, sites) {
+        for (books, peer) in pair.books.into_iter().zip(pair.names.iter().rev()) {
+            let close = departure_closes_of(books.state, peer, pair.month.start).pop();
+            let fault = close.and_then(|close| pair.fault_in_chains(&close, books));
+            found.extend(fault.map(|fault| (COMPLETE, format!("on leaving {peer}: {fault}"))));
         }
     }
     found

@@ -47,6 +47,11 @@ impl World {
 
     pub(crate) fn inspect(&mut self) {
         let mut left = left_over(self);
+        for site in 0..self.sites.len() {
+            if self.restore_country(site) {
+                left.push(format!("{} has a wrong country", self.sites[site].name));
+            }
+        }
         if left.is_empty() && self.knobs.has_billing {
             self.jump_wall_clocks();
             let books = super::usage::books(&self.sites);
@@ -142,6 +147,7 @@ impl World {
             let mut found = super::held_gpus::at_the_end(self);
             let books = super::usage::books(&self.sites);
             found.extend(closed_months::at_the_end(&self.oracle.billing.month, &books));
+            found.extend(closed_months::of_departures(&self.oracle.billing.month, &books));
             self.violate_all(found);
         }
         self.done = true;

@@ -193,6 +193,7 @@ impl World {
         }
         found.extend(super::files::on_commit(self, site, &entry, &before));
         found.extend(super::data::on_commit(self, site, &entry, &before));
+        found.extend(s7_residency::on_commit(&after));
         self.count_recalls(site, &before, &after);
         let beside = reserved_nodes::starts(&entry.command, &before, &after);
         self.coverage.add(Mark::StartedOnReserved, beside);

@@ -1,6 +1,7 @@
 //! S7: no process of a job runs at a site that its policy forbids. Source: the design, promise S7.
 //! The rule is reimplemented here.
 
+use federation_core::State;
 use specs::id::{Country, SiteId};
 use specs::job::{DataNeed, JobSpec};
 use specs::signals::DataSet;
@@ -12,6 +13,7 @@ use crate::world::process::Process;
 
 /// The simulated countries that are members of the EU.
 const UNION: [&str; 3] = ["DE", "FI", "FR"];
+const CORRECTED: &str = "S7: residency follows a corrected country";
 
 /// True if a job may run at a site.
 pub(crate) fn allows(spec: &JobSpec, site: &SiteId, country: Country) -> bool {
@@ -85,4 +87,26 @@ pub(crate) fn reads_data(world: &World, process: &Process) -> bool {
     read_by(world, process)
         .iter()
         .any(|need| world.sites.iter().any(|site| site.log.latest().data_sets.contains(&need.name)))
+}
+
+/// After a change of a country, each attempt that forbids it is being stopped.
+pub(super) fn on_commit(state: &State) -> BrokenProperties {
+    let mut found = BrokenProperties::new();
+    let stated = state.site.as_ref().filter(|site| site.is_country_stated).map(|site| site.country);
+    if let Some(country) = stated {
+        let running = state.leases.values().filter(|lease| lease.stop.is_none());
+        for lease in running.filter(|it| !includes(&it.spec.placement.residency, country)) {
+            found.push((CORRECTED, format!("{} stays in {country}", lease.id)));
+        }
+    }
+    for peer in state.peers.values() {
+        let Some(country) = peer.announced_country else { continue };
+        let running = state.loans_to(&peer.site).filter(|(_, loan)| loan.stop.is_none());
+        for (job, _) in
+            running.filter(|(job, _)| !includes(&job.spec().placement.residency, country))
+        {
+            found.push((CORRECTED, format!("{} stays on loan in {country}", job.id)));
+        }
+    }
+    found
 }

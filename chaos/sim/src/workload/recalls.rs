@@ -1,7 +1,9 @@
-//! Operators who change lend rules, recall guests, and pause, drain or leave peers, in the runs that
-//! enable them.
+//! Operators who change lend rules and countries, recall guests, and pause, drain or leave peers, in
+//! the runs that enable them.
 
-use federation_core::{Command, RecallGuests, RecallReason, SetLendRule, SetPeering, State};
+use federation_core::{
+    Command, RecallGuests, RecallReason, SetCountry, SetLendRule, SetPeering, State,
+};
 use specs::id::{LeaseId, SiteId};
 use specs::random::Rng;
 use specs::site::{LendRule, LendTerms, PeeringStage};
@@ -10,7 +12,10 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::Outcome;
 
 use crate::world::client::Operation;
-use crate::world::{CtlRef, Event, World};
+use crate::world::{CtlRef, Event, World, names};
+
+/// No job that names countries allows this one.
+const WRONG_COUNTRY: &str = "CH";
 
 impl World {
     /// Schedules operations at any site while a new job may be on loan.
@@ -87,6 +92,17 @@ impl World {
         self.propose_at_leader(site, Command::SetPeering(command));
     }
 
+    /// Corrects a wrong country. False if the site has the right one.
+    pub(crate) fn restore_country(&mut self, site: usize) -> bool {
+        let country = self.sites[site].country;
+        let stated = self.sites[site].log.latest().site.as_ref().map(|spec| spec.country);
+        let is_wrong = stated.is_some_and(|stated| stated != country);
+        if is_wrong {
+            self.propose_at_leader(site, Command::SetCountry(SetCountry { country }));
+        }
+        is_wrong
+    }
+
     pub(super) fn change_lending(&mut self, site: usize) {
         let state = self.sites[site].log.latest().clone();
         let leader =
@@ -101,6 +117,16 @@ impl World {
         if has_left && state.former_peers.iter().any(|it| it.site == name) {
             self.operate(site, Operation::Join { peer });
             return self.operate(peer, Operation::Join { peer: site });
+        }
+        if self.restore_country(site) {
+            return;
+        }
+        if state.version >= ClusterVersion::V35 && !self.healing && self.rng_recalls.chance(60) {
+            let soon = self.rng_recalls.skewed(1, 10_000);
+            self.schedule_in(soon, Event::Operate { site, operation: Operation::Lend });
+            let country = names::country(WRONG_COUNTRY);
+            self.propose(at, Command::SetCountry(SetCountry { country }));
+            return;
         }
         let rng = &mut self.rng_recalls;
         let has_guests = state.leases.values().any(|lease| lease.home == name && peer != site);

@@ -267,6 +267,7 @@ fn site_spec(world: &mut World, index: usize) -> SiteSpec {
         lend,
         trust: None,
         isolation: None,
+        is_country_stated: false,
     }
 }
 

@@ -142,7 +142,10 @@ pub(crate) async fn greet(
     let bytes = answer.map_err(ConnectError::Fault)?;
     let welcome = Welcome::decode(&bytes)
         .map_err(|error| ConnectError::Broken(format!("the welcome is unreadable: {error}")))?;
-    up(shared, quinn, welcome.build, class.into(), true)
+    let mut controllers = welcome.controllers;
+    controllers.retain(|address| specs::address::check(address).is_ok());
+    controllers.truncate(specs::wire::join::ADDRESSES_MAX);
+    up(shared, quinn, welcome.build, class.into(), true, controllers)
 }
 
 fn refused(quinn: &quinn::Connection, error: &StreamError) -> ConnectError {
@@ -174,8 +177,12 @@ pub(crate) async fn welcome(
             return Err(ConnectError::Fault(fault));
         }
     };
-    let connection = up(shared, quinn, theirs.build, theirs.class, false)?;
-    let welcome = Welcome { protocol, build: build().into() };
+    let connection = up(shared, quinn, theirs.build, theirs.class, false, Vec::new())?;
+    let caller = connection.peer();
+    let is_own_user =
+        matches!(caller, Identity::User { .. }) && caller.site() == shared.own.identity().site();
+    let controllers = if is_own_user { shared.service.controllers() } else { Vec::new() };
+    let welcome = Welcome { protocol, build: build().into(), controllers };
     let written = writer.raw(encode_frame(FrameKind::Welcome, &welcome)).await;
     written.map_err(|error| ConnectError::Broken(error.to_string()))?;
     writer.finish();
@@ -188,6 +195,7 @@ fn up(
     build: String,
     class: String,
     dialed: bool,
+    controllers: Vec<String>,
 ) -> Result<Connection, ConnectError> {
     let chain = chain(&quinn);
     let peer = match &chain {
@@ -218,7 +226,7 @@ fn up(
         widen_for_sessions(&quinn);
     }
     let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
-    let facts = Facts { id, peer, peer_key, build, class, dialed, exporter };
+    let facts = Facts { id, peer, peer_key, build, class, dialed, exporter, controllers };
     Ok(Connection::new(shared.env.clone(), quinn, facts))
 }
 

@@ -97,7 +97,7 @@ impl Endpoint {
         let pin = pin_of(self.env(), own.newest_ca()).map_err(ConnectError::broken)?;
         let connection = match self.dial_in_time(controller, Expect::Pin(pin), "").await {
             // That controller does not know of the rotation.
-            Err(ConnectError::Untrusted(Refusal::Pin)) => {
+            Err(ConnectError::Untrusted(Refusal::Pin { .. })) => {
                 return Err(ConnectError::Untrusted(Refusal::Replaced));
             }
             outcome => outcome?,

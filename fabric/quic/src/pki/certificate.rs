@@ -121,7 +121,7 @@ pub(crate) fn find_pinned<'a>(
     chain
         .iter()
         .find(|der| pin(crypto, der).is_ok_and(|found| found == *wanted))
-        .ok_or(Refusal::Pin)
+        .ok_or_else(|| Refusal::Pin { found: chain.first().and_then(|der| pin(crypto, der).ok()) })
 }
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Refusal> {

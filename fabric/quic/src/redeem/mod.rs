@@ -10,6 +10,7 @@
 //! A wrong proof reveals nothing about the token and does not consume it. This module is stateless:
 //! the inviter's replicated state ensures that a token is used once.
 
+pub mod listed;
 pub mod login;
 
 use fabric_core::join::{self, Exporter, TOKEN_KEY_LABEL};

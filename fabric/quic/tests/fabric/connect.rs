@@ -297,7 +297,7 @@ async fn a_pin_admits_one_authority_and_no_certificate_is_shown() {
     let client = giga.ask(&controller("giga", 1));
     let pin = Expect::Pin(berlin.authority.pin());
     let error = client.connect(server.local_address(), pin).await.unwrap_err();
-    assert_eq!(error, ConnectError::Untrusted(Refusal::Pin));
+    assert!(matches!(error, ConnectError::Untrusted(Refusal::Pin { found: Some(_) })), "{error}");
     // The other side does not know giga, and need not.
     let pin = Expect::Pin(evil.authority.pin());
     client.connect(server.local_address(), pin).await.unwrap();

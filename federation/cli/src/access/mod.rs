@@ -16,3 +16,5 @@ pub(crate) mod user;
 pub(crate) mod user_args;
 mod user_name;
 mod user_views;
+
+pub(crate) use user_name::all_users;

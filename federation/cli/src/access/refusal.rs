@@ -21,6 +21,7 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("site set", Method::SiteSet),
     ("site lend set", Method::LendSet),
     ("site lend rm", Method::LendSet),
+    ("site accept", Method::SiteAccept),
     ("site pause", Method::SitePause),
     ("site resume", Method::SitePause),
     ("site drain", Method::SitePause),

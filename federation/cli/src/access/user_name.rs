@@ -50,7 +50,7 @@ impl UserName {
     }
 }
 
-pub(super) async fn all_users(client: &mut Client) -> Outcome<UserViews> {
+pub(crate) async fn all_users(client: &mut Client) -> Outcome<UserViews> {
     let mut request = UserList { user: None, after: None };
     let mut all = client.call(rpc::UserList, &request).await?;
     while all.has_more {

@@ -118,9 +118,6 @@ fn add(app: &App, name: Option<String>, dir: &Path) -> Outcome<()> {
     let context = Context { servers, credentials, user: ADMIN.into() };
     store(&path, &name, context)?;
     note(&format!("context {name} is in {}", path.display()));
-    note(&format!(
-        "`federation --context {name} controller ls` adds the site's other controllers to it"
-    ));
     Ok(())
 }
 

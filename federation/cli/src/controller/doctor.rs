@@ -19,12 +19,12 @@ use specs::id::ControllerId;
 use specs::site::SiteSettings;
 use specs::unit::{Millis, Timestamp};
 use specs::usage::Spending;
-use specs::wire::client::{ControllerStatus, Empty, HealthLimitsView, QuotaListRequest};
+use specs::wire::client::{ControllerStatus, Empty, HealthLimitsView, QuotaListRequest, SiteView};
 use specs::wire::listing::Page;
 use specs::wire::method::rpc;
 
 use super::status::{Survey, survey};
-use crate::site::{is_unreachable, recovery};
+use crate::site::{self, is_unreachable, recovery};
 use crate::{access, node};
 
 /// A dispute is reported until its month has been settled.
@@ -135,7 +135,7 @@ async fn health(app: &App) -> Vec<Finding> {
 async fn fencing(app: &App) -> Vec<Finding> {
     let mut findings = Findings::of("site");
     let Ok(mut client) = app.client() else { return Vec::new() };
-    let settings = crate::site::settings::current(&mut client).await;
+    let settings = site::settings::current(&mut client).await;
     client.close().await;
     let Ok(SiteSettings { terms, unfenced_gang_nodes: nodes, .. }) = settings else {
         return Vec::new();
@@ -186,7 +186,8 @@ async fn exchanges(app: &App) -> Vec<Finding> {
     client.close().await;
     let advice = "run the same release on both sides, and check again; running jobs continue \
         until their lease or loan expires";
-    let sites = sites.map(|views| views.sites).unwrap_or_default();
+    let views = sites.unwrap_or_default();
+    let sites = &views.sites;
     let nodes = nodes.map(|views| views.nodes).unwrap_or_default();
     for view in sites.iter().filter(|view| !view.trouble.is_empty()) {
         let waits = format!(
@@ -195,7 +196,7 @@ async fn exchanges(app: &App) -> Vec<Finding> {
         );
         findings.bad("peer", format!("{}: {}; {waits}", view.site, view.trouble), advice);
     }
-    for view in &sites {
+    for view in sites {
         if let Some(recovery) = recovery(view, app.env().clock.wall()) {
             let advice =
                 "wait: the recovery ends by itself when all earlier leases and loans have expired";
@@ -209,26 +210,7 @@ async fn exchanges(app: &App) -> Vec<Finding> {
         findings.warn("usage dispute", dispute.text.clone(), advice);
     }
     for view in sites.iter().filter(|view| is_unreachable(view)) {
-        let open = view.link_errors.iter().filter(|it| !it.is_over).map(|it| it.why.clone());
-        let why: Vec<String> = open.collect();
-        let since = heard(view.heard);
-        if why.is_empty() && !view.suspected {
-            let detail =
-                format!("{}: last seen {since}: the leader or the peering is new", view.site);
-            findings.warn("link", detail, "check again in a moment");
-            continue;
-        }
-        let why = if why.is_empty() {
-            "it has not contacted this site".to_owned()
-        } else {
-            why.join("; ")
-        };
-        let advice = format!(
-            "find the blocked direction: run `federation site probe {}` here, and the same \
-             command there with the name of this site",
-            view.site
-        );
-        findings.bad("link", format!("{}: last seen {since}: {why}", view.site), &advice);
+        check_link(&mut findings, view);
     }
     for view in nodes.iter().filter(|view| !view.trouble.is_empty()) {
         let waits = format!("{} jobs are there", view.jobs.len());
@@ -237,12 +219,33 @@ async fn exchanges(app: &App) -> Vec<Finding> {
     if findings.found.is_empty() {
         findings.ok("exchanges", "no errors with any peer or node");
     }
+    site::doctor::examine(&mut findings, &views);
     for view in &nodes {
         for advice in view.engine.iter().flat_map(|engine| &engine.advice) {
             findings.warn("engine", format!("{}: {}", view.node, advice.problem), &advice.remedy);
         }
     }
     findings.found
+}
+
+fn check_link(findings: &mut Findings, view: &SiteView) {
+    let open = view.link_errors.iter().filter(|it| !it.is_over).map(|it| it.why.clone());
+    let why: Vec<String> = open.collect();
+    let since = heard(view.heard);
+    if why.is_empty() && !view.suspected {
+        let detail = format!("{}: last seen {since}: the leader or the peering is new", view.site);
+        return findings.warn("link", detail, "check again in a moment");
+    }
+    let why =
+        if why.is_empty() { "it has not contacted this site".to_owned() } else { why.join("; ") };
+    let advice = site::doctor::refusal_advice(view).unwrap_or_else(|| {
+        format!(
+            "find the blocked direction: run `federation site probe {}` here, and the same \
+             command there with the name of this site",
+            view.site
+        )
+    });
+    findings.bad("link", format!("{}: last seen {since}: {why}", view.site), &advice);
 }
 
 fn group(app: &App, rows: &[ControllerRow], stale: Option<Stale>) -> Vec<Finding> {

@@ -21,6 +21,7 @@ use super::{absolute, authority, how_to_run};
 use crate::context;
 use crate::controller::refused;
 use crate::gpu::classes;
+use crate::site::country;
 use crate::store::setup::{BuiltInStoreArgs, note_address};
 
 pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
@@ -48,6 +49,7 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
     if !no_context {
         check_unknown(&app.config_path()?, site.as_str(), &options.dir)?;
     }
+    note_country(&options);
     classes::warn_of_unknown(&options.lend);
     classes::warn_of_shadowed(&options.lend);
     let IsolationPolicy { run_as, guests, .. } = &options.isolation;
@@ -83,6 +85,18 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
         authority::note_next_key(file);
     }
     Ok(())
+}
+
+fn note_country(options: &InitOptions) {
+    let Some(stated) = options.country else {
+        return note(&format!(
+            "warning: without --country, the site is assumed to be in {}; {}",
+            Country::assumed(),
+            country::STATE_ADVICE
+        ));
+    };
+    country::warn(stated.warning_for_site());
+    note(&format!("the site is in {stated}"));
 }
 
 fn create_next_key(app: &App, options: &InitOptions, file: &Path) -> Outcome<[u8; 32]> {
@@ -140,9 +154,9 @@ pub(crate) struct InitArgs {
     pub(crate) site: SiteId,
     #[command(flatten)]
     pub(crate) listen: Listen,
-    /// The site's country, as a two-letter code
-    #[arg(long, default_value = "DE")]
-    pub(crate) country: Country,
+    /// The site's country, as a two-letter code; without it, DE is assumed
+    #[arg(long)]
+    pub(crate) country: Option<Country>,
     /// Lend up to MAX GPUs of a class, or of `all` classes, to peers; keep KEEP GPUs of the class
     /// free
     #[arg(long, value_parser = parse_lend, value_name = "CLASS=MAX[:KEEP]")]

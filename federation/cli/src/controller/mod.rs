@@ -69,10 +69,14 @@ pub(crate) async fn run(app: &App, command: ControllerCommand) -> Outcome<()> {
 
 async fn list(app: &App, output: Output) -> Outcome<()> {
     let Survey { rows, revision, stale } = survey(app).await?;
-    // Another user may have added controllers. A read-only context must not fail the listing.
-    if stale.is_none() && app.global().server.is_empty() {
-        let addresses: Vec<String> = rows.iter().map(|row| row.view.address.clone()).collect();
-        let _ = add_servers(app, &addresses);
+    // Controllers of earlier releases do not name each other in a handshake.
+    let known = app.target()?.servers;
+    let addresses = rows.iter().flat_map(|row| each_address(&row.view.address));
+    let found: Vec<String> =
+        addresses.map(str::to_owned).filter(|it| !known.contains(it)).collect();
+    if stale.is_none() && app.global().server.is_empty() && !found.is_empty() {
+        // A read-only context must not fail the listing.
+        let _ = add_servers(app, &found);
     }
     output.as_of(stale).list(&rows, Some(revision))
 }
@@ -216,29 +220,8 @@ fn after_failed_add(failure: Failure, dir: &Path, is_repeated: bool) -> Failure 
     failure
 }
 
-/// Adds controller addresses to the current context.
 fn add_servers(app: &App, addresses: &[String]) -> Outcome<()> {
-    if app.uses_token() {
-        return Ok(());
-    }
-    let path = app.config_path()?;
-    let known = Config::load(&path)?;
-    let name = app.global().context.clone().or_else(|| known.current.clone());
-    let servers = name.and_then(|name| known.contexts.get(&name)).map(|it| it.servers.clone());
-    let mut all = addresses.iter().flat_map(|address| each_address(address));
-    if servers.is_none_or(|servers| all.all(|address| servers.iter().any(|it| it == address))) {
-        return Ok(());
-    }
-    Config::change(&path, |config| {
-        let name = app.global().context.clone().or_else(|| config.current.clone());
-        let context = name.and_then(|name| config.contexts.get_mut(&name));
-        let Some(context) = context else { return };
-        for address in addresses.iter().flat_map(|address| each_address(address)) {
-            if !context.servers.iter().any(|server| server == address) {
-                context.servers.push(address.to_owned());
-            }
-        }
-    })
+    app.used_context().map_or(Ok(()), |context| context.add_servers(addresses))
 }
 
 async fn remove(app: &App, id: ControllerId, force: bool) -> Outcome<()> {

@@ -56,6 +56,15 @@ impl SiteClasses {
         self.resolve(name)
     }
 
+    /// The warning for a name in a file, which is stored as it is written.
+    pub(crate) fn warning(&self, name: &GpuClass) -> Option<String> {
+        match self.find(name) {
+            Some(found) if found == *name => None,
+            Some(found) => Some(format!("the GPU model {name} matches nothing; write {found}")),
+            None => Some(format!("no node here or at a peer has the GPU model {name}")),
+        }
+    }
+
     fn find(&self, name: &GpuClass) -> Option<GpuClass> {
         if self.0.contains(name) {
             return Some(name.clone());

@@ -61,7 +61,16 @@ const GROUPS: &[CommandGroup] = &[
     },
     CommandGroup {
         heading: "Maintain a site",
-        commands: &["doctor", "backup", "restore", "upgrade", "authority"],
+        commands: &[
+            "apply",
+            "diff",
+            "export",
+            "doctor",
+            "backup",
+            "restore",
+            "upgrade",
+            "authority",
+        ],
     },
     CommandGroup { heading: "Other", commands: &["completion", "manual", "version"] },
 ];

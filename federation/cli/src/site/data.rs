@@ -40,6 +40,7 @@ pub(crate) async fn run(app: &App, command: DataCommand) -> Outcome<()> {
 
 async fn add(app: &App, args: DataAddArgs) -> Outcome<()> {
     let DataAddArgs { name, size, countries, sites, absent, account, public } = args;
+    super::country::warn_of_unassigned(&countries);
     let mut client = app.client()?;
     if account.is_some() {
         client.require_version(ClusterVersion::TENANTS, "an owner of a data set").await?;

@@ -87,13 +87,7 @@ async fn list(app: &App, format: FormatArgs) -> Outcome<()> {
 }
 
 async fn read_rules(client: &mut Client) -> Outcome<Vec<LendRuleRow>> {
-    let settings = settings::current(client).await?;
-    let default = LendTerms::with_notice(settings.default_notice);
-    let rows = settings
-        .lend
-        .into_iter()
-        .map(|rule| LendRuleRow { terms: rule.terms.unwrap_or(default), rule });
-    Ok(rows.collect())
+    Ok(settings::rule_rows(settings::current(client).await?))
 }
 
 async fn change(app: &App, args: LendRuleArgs, values: LendRuleRequest) -> Outcome<()> {

@@ -2,11 +2,16 @@
 
 pub(crate) mod capacity;
 pub(crate) mod costs;
+pub(crate) mod country;
 mod data;
+pub(crate) mod doctor;
 mod lend_rules;
 pub(crate) mod lending;
 mod link;
+pub(crate) mod members;
+mod members_file;
 pub(crate) mod peering;
+mod peering_terms;
 mod probe;
 mod requests;
 pub(crate) mod settings;
@@ -22,9 +27,9 @@ use federation_terminal::error::{Failure, Outcome};
 use federation_terminal::options::{Format, FormatArgs};
 use federation_terminal::output::{self, Output, note};
 use specs::fault::FaultCode;
-use specs::id::SiteId;
+use specs::id::{Country, SiteId};
 use specs::unit::{Millis, Timestamp};
-use specs::wire::client::SiteView;
+use specs::wire::client::{SiteView, SiteViews};
 use specs::wire::method::rpc;
 use specs::wire::peer::LendingPause;
 
@@ -37,39 +42,12 @@ use weights::WeightsCommand;
 
 pub(crate) async fn run(app: &App, command: SiteCommand) -> Outcome<()> {
     match command {
-        SiteCommand::Ls(format) => {
-            let (views, stale) = all(app, rpc::SiteList).await?;
-            let output = app.output(format).as_of(stale);
-            output.list(&views.sites, Some(views.revision))?;
-            if output.format() == Format::Table {
-                let troubled = views.sites.iter().filter(|view| !view.trouble.is_empty());
-                troubled.for_each(|view| note(&format!("{}: {}", view.site, view.trouble)));
-                let now = app.env().clock.wall();
-                for view in &views.sites {
-                    if let Some(recovery) = recovery(view, now) {
-                        note(&format!("{}: {recovery}", view.site));
-                    }
-                    if is_left_by_force(view) {
-                        note(&format!(
-                            "{}: was left with --force; it is listed until its loans and guests have ended",
-                            view.site
-                        ));
-                    }
-                    for pause in &view.lending_pauses {
-                        note(&format!("{}: lending is paused: {}", view.site, pause_text(pause)));
-                    }
-                }
-                for view in views.sites.iter().filter(|view| is_unreachable(view)) {
-                    let open = view.link_errors.iter().filter(|it| !it.is_over);
-                    open.for_each(|it| note(&format!("{}: {}", view.site, it.why)));
-                }
-            }
-            Ok(())
-        }
+        SiteCommand::Ls(format) => list(app, format).await,
         SiteCommand::Show { name, format } => show(app, &name, app.output(format)).await,
         SiteCommand::Set(args) => settings::run(app, *args).await,
         SiteCommand::Probe { name, format } => probe::run(app, name, format).await,
         SiteCommand::Lend(command) => lend_rules::run(app, command).await,
+        SiteCommand::Accept { name, country } => country::accept(app, name, country).await,
         SiteCommand::Pause { name } => stages::pause(app, name).await,
         SiteCommand::Resume { name } => stages::resume(app, name).await,
         SiteCommand::Drain(args) => stages::drain(app, args).await,
@@ -79,6 +57,60 @@ pub(crate) async fn run(app: &App, command: SiteCommand) -> Outcome<()> {
         SiteCommand::Data(command) => data::run(app, command).await,
         SiteCommand::Link(command) => link::run(app, command).await,
     }
+}
+
+async fn list(app: &App, format: FormatArgs) -> Outcome<()> {
+    let (views, stale) = all(app, rpc::SiteList).await?;
+    let output = app.output(format).as_of(stale);
+    output.list(&views.sites, Some(views.revision))?;
+    if output.format() != Format::Table {
+        return Ok(());
+    }
+    let now = app.env().clock.wall();
+    for view in &views.sites {
+        remarks(view, now).iter().for_each(|remark| note(&format!("{}: {remark}", view.site)));
+    }
+    for awaited in &views.awaited {
+        let why =
+            if awaited.obstacle.is_empty() { "it is being dialed" } else { &awaited.obstacle };
+        note(&format!("{}: is listed, and has not joined: {why}", awaited.listed.site));
+    }
+    Ok(())
+}
+
+/// What the table does not show of a site.
+fn remarks(view: &SiteView, now: Timestamp) -> Vec<String> {
+    let mut remarks = Vec::new();
+    if !view.trouble.is_empty() {
+        remarks.push(view.trouble.clone());
+    }
+    remarks.extend(recovery(view, now));
+    remarks.extend(country_change(view).map(|change| format!("reports the country {change}")));
+    if is_left_by_force(view) {
+        remarks.push(
+            "was left with --force; it is listed until its loans and guests have ended".into(),
+        );
+    }
+    for pause in &view.lending_pauses {
+        remarks.push(format!("lending is paused: {}", pause_text(pause)));
+    }
+    if is_unreachable(view) {
+        remarks.extend(view.link_errors.iter().filter(|it| !it.is_over).map(|it| it.why.clone()));
+    }
+    remarks
+}
+
+fn country_change(view: &SiteView) -> Option<String> {
+    let country = view.announced_country?;
+    let site = &view.site;
+    Some(format!(
+        "{country}; jobs have to allow both until `site accept {site} --country {country}`"
+    ))
+}
+
+fn own_view(views: &SiteViews) -> Outcome<&SiteView> {
+    let own = views.sites.iter().find(|view| view.own);
+    own.ok_or_else(|| Failure::internal("the answer lacks this site"))
 }
 
 async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
@@ -98,6 +130,7 @@ async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
             ("Recovery", recovery(view, now).unwrap_or_default()),
             ("Last seen", if view.own { String::new() } else { heard(view.heard) }),
             ("Country", country.unwrap_or_default()),
+            ("New country", country_change(view).unwrap_or_default()),
             ("Controllers", joined(&view.addresses)),
             ("Key fingerprint", view.key_fingerprint.clone()),
             ("Outbound link", link_error(view, false, now)),
@@ -181,11 +214,19 @@ pub(crate) enum SiteCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Change this site's timeouts, lending and job isolation; without flags, show them
+    /// Change this site's country, timeouts, lending and job isolation; without flags, show them
     Set(Box<SiteSetArgs>),
     /// List and change what this site lends, to whom, and with which notice
     #[command(subcommand)]
     Lend(lend_rules::LendCommand),
+    /// Accept the new country of a peer, so that jobs no longer have to allow its old one too
+    Accept {
+        /// The peer
+        name: SiteId,
+        /// The country that the peer reports
+        #[arg(long)]
+        country: Country,
+    },
     /// Stop sending new jobs and lending more GPUs to a peer; running jobs continue
     Pause {
         /// The peer

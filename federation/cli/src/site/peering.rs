@@ -1,6 +1,6 @@
 //! `federation invite` and `federation join`: connect two sites.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use federation_client::Client;
@@ -17,7 +17,7 @@ use specs::unit::Millis;
 use specs::wire::client::{Empty, SiteInvite, SiteJoin, SiteJoined, SiteViews, TokenIssued};
 use specs::wire::method::rpc;
 
-use super::is_connected;
+use super::{country, is_connected, members, own_view, peering_terms};
 
 /// Longest token that is read from stdin, in bytes.
 pub(crate) const TOKEN_BYTES_MAX: u64 = 16 << 10;
@@ -66,7 +66,10 @@ pub(crate) fn print_token(output: Output, issued: &TokenIssued, advice: &str) ->
 
 /// `federation join`.
 pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
-    let mut token = args.token;
+    if let Some(path) = &args.members {
+        return members::join(app, path, args.dry_run, args.format).await;
+    }
+    let mut token = args.token.unwrap_or_default();
     if token == "-" {
         token = input_file::read_text(Path::new("-"), TOKEN_BYTES_MAX)?;
     }
@@ -81,6 +84,10 @@ pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
     let site = client.site().clone();
     let SiteJoined { peer, repeated, remark } = joined;
     let is_connected = until_connected(&mut client, &peer).await;
+    if !repeated {
+        // The join is done, so a failure here must not look like its failure.
+        let _ = note_terms(&mut client, &peer).await;
+    }
     client.close().await;
 
     match app.output(args.format).format() {
@@ -100,6 +107,13 @@ pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
             output::line(peer.as_str(), "\n")
         }
     }
+}
+
+async fn note_terms(client: &mut Client, peer: &SiteId) -> Outcome<()> {
+    let views = client.call(rpc::SiteList, &Empty {}).await?;
+    country::note_own(own_view(&views)?);
+    let country = views.sites.iter().find(|view| view.site == *peer).and_then(|view| view.country);
+    peering_terms::note(client, country.map(|country| (peer, country)).as_slice()).await
 }
 
 /// Waits a moment for the link to a new peer, so that the next command finds it connected.
@@ -132,7 +146,15 @@ pub(crate) struct InviteArgs {
 pub(crate) struct JoinArgs {
     /// The token that `federation invite` printed at the other site; `-` reads it from stdin, which keeps
     /// it out of the process list
-    pub(crate) token: String,
+    #[arg(required_unless_present = "members")]
+    pub(crate) token: Option<String>,
+    /// Join each site of this file that lists this site too; it has their names, countries,
+    /// addresses and keys
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["token", "replace"])]
+    pub(crate) members: Option<PathBuf>,
+    /// Check the members file, and show what the new peers would get; change nothing
+    #[arg(long, requires = "members", conflicts_with = "token")]
+    pub(crate) dry_run: bool,
     /// Accept the new key of a peer whose rotation this site could not follow; the peering and its
     /// jobs stay
     #[arg(long)]

@@ -3,6 +3,7 @@
 use std::net::ToSocketAddrs;
 
 use clap::Args;
+use federation_client::documents::lending::LendRuleRow;
 use federation_client::{Client, display};
 use federation_terminal::app::App;
 use federation_terminal::error::{Failure, Outcome};
@@ -11,21 +12,26 @@ use federation_terminal::output::{note, pairs};
 use serde_json::json;
 use specs::codec::OrDefault;
 use specs::fault::FaultCode;
+use specs::id::Country;
 use specs::isolation::destination::{Destination, Hosts};
 use specs::isolation::network::{NetworkChange, list_text};
 use specs::site::{
-    IsolationChange, IsolationSettings, LendRule, LendRules, SiteSetRequest, SiteSettings, Terms,
-    TermsChange,
+    IsolationChange, IsolationSettings, LendRule, LendRules, LendTerms, SiteSetRequest,
+    SiteSettings, Terms,
 };
 use specs::unit::Millis;
 use specs::version::{ClusterVersion, UPGRADE_HINT};
 use specs::wire::method::rpc;
 
+use super::country;
 use crate::controller::args::{IsolationArgs, TermsArgs, parse_lend};
 use crate::gpu::classes::{ClassScope, SiteClasses, warn_of_shadowed};
 
 #[derive(Debug, Args)]
 pub(crate) struct SiteSetArgs {
+    /// The site's country, as a two-letter code; running jobs that forbid it are stopped
+    #[arg(long)]
+    country: Option<Country>,
     #[command(flatten)]
     terms: TermsArgs,
     /// Lend up to MAX GPUs of a class, or of `all` classes, to peers; keep KEEP GPUs of the class
@@ -77,7 +83,11 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         }
         warn_of_shadowed(&rules);
     }
+    if args.country.is_some() {
+        client.require_version(ClusterVersion::V35, "--country").await?;
+    }
     let lend = (no_lend || !rules.is_empty()).then_some(LendRules { rules });
+    let before = if lend.is_some() { rule_rows(current(&mut client).await?) } else { Vec::new() };
     let request = SiteSetRequest {
         terms: terms.changes(),
         lend,
@@ -85,6 +95,7 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         repair_preemption,
         network_check_nodes: args.network_check_nodes,
         token_ttl_max: args.token_ttl_max,
+        country: args.country,
     };
     let settings = client.call(rpc::SiteSet, &request).await?;
     client.close().await;
@@ -92,6 +103,9 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         // Another controller may lead by now.
         check_knows_isolation(&settings)?;
     }
+    let after = rule_rows(settings.clone());
+    app.note_deleted(before.into_iter().filter(|old| loses_terms(old, &after)));
+    note_country(request.country, &settings);
     let output = app.output(format);
     if output.format() == Format::Json {
         return output.document("SiteSettings", json(&settings));
@@ -103,6 +117,30 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
     note_network_change(&request.isolation.network);
     note_terms_change(&request, &settings);
     Ok(())
+}
+
+/// The lend rules, each with the terms that apply to it.
+pub(super) fn rule_rows(settings: SiteSettings) -> Vec<LendRuleRow> {
+    let default = LendTerms::with_notice(settings.default_notice);
+    let rules = settings.lend.into_iter();
+    rules.map(|rule| LendRuleRow { terms: rule.terms.unwrap_or(default), rule }).collect()
+}
+
+/// True if `--lend` has deleted the rule, or the terms that it cannot express.
+fn loses_terms(old: &LendRuleRow, rules: &[LendRuleRow]) -> bool {
+    let mut same =
+        rules.iter().filter(|it| it.rule.to == old.rule.to && it.rule.class == old.rule.class);
+    !same.any(|new| new.terms == old.terms)
+}
+
+fn note_country(stated: Option<Country>, settings: &SiteSettings) {
+    let Some(stated) = stated else { return };
+    country::warn(stated.warning_for_site());
+    settings.remarks.iter().for_each(|remark| note(&format!("warning: {remark}")));
+    note(&format!(
+        "the site is in {stated}; after a change, each peer requires the old country too until its \
+         administrator runs `federation site accept`"
+    ));
 }
 
 fn note_terms_change(request: &SiteSetRequest, settings: &SiteSettings) {
@@ -130,15 +168,7 @@ fn note_terms_change(request: &SiteSetRequest, settings: &SiteSettings) {
 
 /// Reads the settings with a request that changes nothing.
 pub(crate) async fn current(client: &mut Client) -> Outcome<SiteSettings> {
-    let request = SiteSetRequest {
-        terms: TermsChange::default(),
-        lend: None,
-        isolation: OrDefault::default(),
-        repair_preemption: None,
-        network_check_nodes: None,
-        token_ttl_max: None,
-    };
-    Ok(client.query(rpc::SiteSet, &request).await?)
+    Ok(client.query(rpc::SiteSet, &SiteSetRequest::default()).await?)
 }
 
 fn parse_gang_nodes(text: &str) -> Result<u32, &'static str> {
@@ -224,6 +254,7 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
         ("Token ttl max", display::span(settings.token_ttl_max)),
         ("Lends", if lends.is_empty() { "nothing".into() } else { lends.join(", ") }),
     ];
+    rows.extend(settings.country.map(|country| ("Country", country.to_string())));
     rows.extend(settings.isolation.iter().flat_map(isolation_rows));
     rows
 }
@@ -262,6 +293,7 @@ fn json(settings: &SiteSettings) -> serde_json::Value {
     let terms = &settings.terms;
     let isolation = settings.isolation.as_ref();
     json!({
+        "country": settings.country.map(|country| country.to_string()),
         "node_lease_ms": terms.node_lease.0,
         "loan_term_ms": terms.loan_term.0,
         "suspect_node_after_ms": terms.suspect_node_after.0,

@@ -12,7 +12,7 @@ use specs::id::SiteId;
 use specs::site::PeeringStage;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
-use specs::wire::client::{LoanViews, PeeringRequest, PeeringView};
+use specs::wire::client::{LoanViews, PeeringRequest, PeeringView, SiteView};
 use specs::wire::method::rpc;
 
 use super::lend_rules::parse_span_or_zero;
@@ -75,7 +75,10 @@ pub(super) async fn leave(app: &App, args: PeerLeaveArgs) -> Outcome<()> {
         return Ok(());
     }
     let stage = if args.force { PeeringStage::Forced } else { PeeringStage::Leaving };
+    // The site forgets what it knows of the peer soon after the request.
+    let views = super::requests::all(app, rpc::SiteList).await;
     set(app, &PeeringRequest { peer: name.clone(), stage, deadline }).await?;
+    note_last_month(&views.map(|(views, _)| views.sites).unwrap_or_default(), &name, args.force);
     note(&format!(
         "the end of the peering deletes the trust in {name}, its grants, its lend rules, its link speed \
          and its share in secrets and registry logins"
@@ -87,6 +90,24 @@ pub(super) async fn leave(app: &App, args: PeerLeaveArgs) -> Outcome<()> {
         "this site is leaving {name}; `federation site show {name}` lists what it waits for"
     ));
     Ok(())
+}
+
+fn note_last_month(sites: &[SiteView], peer: &SiteId, is_forced: bool) {
+    let older = sites.iter().find(|view| (view.own || view.site == *peer) && view.is_older);
+    let is_silent = sites.iter().any(|view| view.site == *peer && !view.connected);
+    let version = ClusterVersion::V35;
+    let reason = match older {
+        _ if is_forced => "with --force".to_owned(),
+        Some(view) => format!("because {} is below site version {version}", view.site),
+        None if is_silent => {
+            format!("if {peer}, which is not connected, is below site version {version}")
+        }
+        None => return note(&format!("both sites close their last month when {peer} is left")),
+    };
+    note(&format!(
+        "warning: the last month with {peer} stays open {reason}; compare the digests of its \
+         statements with the peer's owner"
+    ));
 }
 
 async fn list_jobs(app: &App, peer: &SiteId, format: FormatArgs) -> Outcome<()> {

@@ -120,6 +120,7 @@ fn endpoint_of(args: EndpointAddArgs) -> Outcome<BucketEndpoint> {
         ca: args.ca.as_deref().map(read_ca).transpose()?.unwrap_or_default(),
         is_virtual_hosted: args.virtual_hosted,
     };
+    crate::site::country::warn(args.country.warning());
     let keys = (!args.unsigned).then_some(keys);
     let endpoint = BucketEndpoint {
         name: args.name,

@@ -54,6 +54,7 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
         closes.append(&mut page.closes);
         open_reason = open_reason.or(page.open_reason.take());
         missing.add_page(page.missing, &page.awaited_peers);
+        missing.add_departed(&page.departed_peers);
         query.cursor = page.cursor;
         if query.cursor.is_none() {
             break signers_of(&page);
@@ -141,12 +142,12 @@ pub(super) fn check(app: &App, file: &Path, needs_close: bool, output: Output) -
             note(&format!("{} does not verify: {why}", input_file::name(file)));
             Failure::Exit(1)
         })?;
-    let closed = if verified.is_closed {
-        "yes, the statement is complete"
-    } else {
-        "no, the statement may lack records"
+    let closed = match &verified.departed_at {
+        Some(at) => format!("yes, the statement is complete up to the end of the peering, {at}"),
+        None if verified.is_closed => "yes, the statement is complete".into(),
+        None => "no, the statement may lack records".into(),
     };
-    let mut details = vec![("Month", verified.month.clone()), ("Closed", closed.to_owned())];
+    let mut details = vec![("Month", verified.month.clone()), ("Closed", closed)];
     let mut sites = Vec::new();
     for (site, lent) in verified.sites.iter().zip(&verified.lent) {
         let keys = verified.keys.iter().filter(|key| key.site == *site);
@@ -167,6 +168,7 @@ pub(super) fn check(app: &App, file: &Path, needs_close: bool, output: Output) -
         let body = json!({
             "month": verified.month,
             "closed": verified.is_closed,
+            "departed_at": verified.departed_at,
             "sites": sites,
             "sha256": verified.sha256,
         });

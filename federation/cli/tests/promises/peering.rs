@@ -10,12 +10,12 @@ use std::time::Duration;
 use crate::promises::harness::cluster::{FEDERATION, PATIENCE, Site, SitePlan, World};
 use crate::promises::harness::process::await_that;
 
-fn bare(name: &'static str) -> SitePlan {
+pub(super) fn bare(name: &'static str) -> SitePlan {
     SitePlan { nodes: 0, ..SitePlan::small(name) }
 }
 
 /// The other sites that a site knows.
-fn peers(site: &Site<'_>) -> Vec<String> {
+pub(super) fn peers(site: &Site<'_>) -> Vec<String> {
     let sites = site.json(&["site", "ls"]);
     let others = sites["items"].as_array().unwrap().iter().filter(|it| it["own"] != true);
     others.map(|it| it["site"].as_str().unwrap().to_owned()).collect()

@@ -6,6 +6,7 @@ use crate::promises::harness::cluster::{PATIENCE, Site, SitePlan, World, free_ad
 use crate::promises::harness::process::await_that;
 use crate::promises::harness::user::User;
 use crate::promises::health::emulated_agent;
+use crate::promises::members;
 
 const MANUAL: &str = include_str!("../../../../specs/manual/reference/permissions.md");
 
@@ -51,6 +52,8 @@ health-limits.set | gpu limits --quarantines 5
 health-limits.show | gpu limits
 site.invite | invite
 site.join | join {} | @giga invite
+site.accept | site accept giga --country DE
+site.join-listed | join --members members.yaml
 site.list | site ls
 site.probe | site probe giga
 usage.report | usage report
@@ -245,6 +248,7 @@ fn allowed_roles_succeed_and_others_are_refused_the_method_of_their_command() {
     fs::create_dir(world.path("src")).unwrap();
     fs::write(world.path("src/input"), "text").unwrap();
     fs::write(world.path("job.sh"), "#!/bin/sh\necho text >result\nsleep ${PAUSE:-0}\n").unwrap();
+    fs::write(world.path("members.yaml"), members::text_of(&[&site])).unwrap();
     users[2].run_line("job run --name done --outputs result --wait job.sh").success();
     users[2].run_line("job run --name busy --env PAUSE=1000 --time 1h job.sh").success();
     let _tested = emulated_agent(&site, "h1", None);

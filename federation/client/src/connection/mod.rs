@@ -25,6 +25,7 @@ use fabric_quic::trust::TrustStore;
 use fabric_quic::verify::Expect;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use specs::backoff::Backoff;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode, FaultDetail};
@@ -92,6 +93,9 @@ pub struct Client {
     budget: Millis,
     /// In the order in which they are tried.
     servers: VecDeque<String>,
+    /// The addresses that a controller has named last, shared by all clones. None for a client that
+    /// uses only the given ones.
+    announced: Option<Arc<Mutex<Vec<String>>>>,
     live: Option<Arc<OpenConnection>>,
     is_stale: bool,
     /// Set if the last response was stale.
@@ -147,6 +151,7 @@ impl Client {
             site,
             budget: BUDGET,
             servers: servers.into(),
+            announced: None,
             live: None,
             is_stale: false,
             stale: None,
@@ -166,6 +171,12 @@ impl Client {
     #[must_use]
     pub fn observed_by(self, observer: Arc<dyn Observer>) -> Self {
         Self { observer, ..self }
+    }
+
+    /// Makes the client and its clones also use the controllers that the site names in a handshake.
+    #[must_use]
+    pub fn learning_controllers(self) -> Self {
+        Self { announced: Some(Arc::default()), ..self }
     }
 
     /// Makes this client of a gateway act as the caller.
@@ -193,11 +204,31 @@ impl Client {
 
     /// The addresses of the controllers, in the order in which they are tried.
     pub fn servers(&self) -> Vec<String> {
-        self.servers.clone().into()
+        let mut servers: Vec<String> = self.servers.clone().into();
+        servers.extend(self.unknown_controllers());
+        servers
+    }
+
+    fn unknown_controllers(&self) -> Vec<String> {
+        let Some(announced) = &self.announced else { return Vec::new() };
+        announced.lock().iter().filter(|it| !self.servers.contains(it)).cloned().collect()
+    }
+
+    fn learn_controllers(&mut self, connection: &Connection) {
+        let Some(announced) = &self.announced else { return };
+        if !connection.controllers().is_empty() {
+            *announced.lock() = connection.controllers().to_vec();
+        }
+        let found = self.unknown_controllers();
+        if !found.is_empty() {
+            self.observer.found_controllers(&found);
+            self.servers.extend(found);
+        }
     }
 
     /// Replaces the addresses. The preferred controller stays first if it is among them.
     pub fn set_servers(&mut self, servers: Vec<String>) {
+        self.announced = None;
         let preferred = self.servers.pop_front();
         self.servers = servers.into();
         if !preferred.is_some_and(|server| put_first(&mut self.servers, &server)) {
@@ -441,12 +472,14 @@ impl Client {
     }
 
     async fn connection(&mut self) -> Result<Connection, Fault> {
+        self.servers.extend(self.unknown_controllers());
         self.renew_if_due().await;
         if let Some(live) = self.live.as_ref().filter(|live| !live.0.is_closed()) {
             return Ok(live.0.clone());
         }
         let (server, connection) = self.dial().await?;
         put_first(&mut self.servers, &server);
+        self.learn_controllers(&connection);
         self.live = Some(Arc::new(OpenConnection(connection.clone())));
         Ok(connection)
     }

@@ -39,6 +39,8 @@ document! {
     pub struct SiteDocument(view: &SiteView) {
         site: String = view.site.to_string(),
         country: Option<String> = view.country.map(|country| country.to_string()),
+        /// A peer's new country, until an administrator accepts it; usually null.
+        announced_country: Option<String> = view.announced_country.map(|it| it.to_string()),
         /// True for the site that answers.
         own: bool = view.own,
         connected: bool = view.connected,
@@ -70,6 +72,12 @@ document! {
     }
 }
 
+/// Such as `DE`, or `DE+CH` while a job has to allow both.
+fn country_text(view: &SiteView) -> Option<String> {
+    let announced = view.announced_country.map(|it| format!("+{it}")).unwrap_or_default();
+    Some(format!("{}{announced}", view.country?))
+}
+
 impl Listed for SiteView {
     const KIND: &'static str = "Site";
     const HEADERS: &'static [&'static str] = &[
@@ -90,7 +98,7 @@ impl Listed for SiteView {
         vec![
             Item::of(&self.site),
             Item::with(cell_style, state),
-            Item::maybe(self.country),
+            Item::maybe(country_text(self)),
             Item::of(sum_gpus(&self.capacity, |class| class.total)),
             Item::of(sum_gpus(&self.capacity, |class| class.free)),
             Item::of(self.loans_out),

@@ -233,6 +233,12 @@ fn complete(
 fn reading(spec: JobSpec, remark: String, mut warnings: Vec<Problem>) -> JobReading {
     warnings.extend(plain_secrets(&spec));
     warnings.extend(warnings::of_commands(&spec));
+    let unassigned = spec.placement.residency.iter().filter_map(|country| country.warning());
+    warnings.extend(unassigned.map(|message| Problem {
+        line: None,
+        message,
+        hint: "correct the job's data residency".into(),
+    }));
     JobReading { spec, remark, warnings, notes: Vec::new(), allows_large_upload: false }
 }
 

@@ -9,6 +9,7 @@ use specs::unit::Millis;
 use specs::usage::{MonthClose, TimeSpan};
 
 use super::signed_text::{SignedBatch, month_text, signer};
+use crate::display::moment;
 
 /// A close as the sites sign it.
 #[derive(Serialize, Deserialize)]
@@ -26,6 +27,9 @@ struct CloseTerms {
     first_month: String,
     last_month: String,
     last_batches: Vec<LastBatchText>,
+    /// The end of the peering. Records of a later peering in the last month are not covered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    departed_at: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -55,6 +59,7 @@ impl SignedClose {
             first_month: month_text(close.months),
             last_month: month_text(TimeSpan::month_of(close.months.end.before(Millis(1)))),
             last_batches: last_batches.collect(),
+            departed_at: close.departed_at.map(moment),
         };
         let signatures =
             [&close.first_signature, &close.second_signature].map(|it| hex::encode(&it.0));
@@ -75,6 +80,10 @@ impl SignedClose {
     pub fn signers(&self, crypto: &Crypto, keys: &[SiteKey]) -> Option<[usize; 2]> {
         let signers = [self.signer(crypto, keys, 0)?, self.signer(crypto, keys, 1)?];
         (self.terms.sites[0] != self.terms.sites[1]).then_some(signers)
+    }
+
+    pub(super) fn departed_at(&self) -> Option<&String> {
+        self.terms.departed_at.as_ref()
     }
 
     /// Texts are compared, so another spelling of a month would pass for one without batches.

@@ -7,6 +7,8 @@ use super::signed_text::SignedBatch;
 
 /// The format of a statement with a close. Its batches are signed as in the first format.
 pub(super) const CLOSED_FORMAT: u32 = 2;
+/// The same with the close of a departure, which earlier releases would take for a forgery.
+pub(super) const DEPARTURE_FORMAT: u32 = 3;
 
 /// Serde writes the fields in this order.
 #[derive(Serialize, Deserialize)]

@@ -55,6 +55,7 @@ impl Signers {
             number,
         });
         let close = MonthClose {
+            departed_at: None,
             first: self.sites[0].site().clone(),
             second: self.sites[1].site().clone(),
             months: TimeSpan { start: Timestamp(0), ..month },

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use specs::id::SiteId;
 
 use super::close::{BatchChains, SignedClose};
-use super::frame::{CLOSED_FORMAT, FrameLine, KeyText};
+use super::frame::{CLOSED_FORMAT, DEPARTURE_FORMAT, FrameLine, KeyText};
 use super::signed_text::{FORMAT, SignedBatch, digest};
 
 const RECORD_START: &str = r#"{"kind":"record","#;
@@ -23,6 +23,8 @@ pub struct VerifiedStatement {
     pub sha256: String,
     /// Both sites have signed that the month has no other records.
     pub is_closed: bool,
+    /// The end of the peering, if the close was made then.
+    pub departed_at: Option<String>,
 }
 
 /// The figures of a record, or their sums.
@@ -82,7 +84,7 @@ pub fn verify(crypto: &Crypto, text: &str) -> Result<VerifiedStatement, String> 
 }
 
 fn read_header(line: &str) -> Result<VerifiedStatement, &'static str> {
-    let Ok(FrameLine::Statement { format: format @ (FORMAT | CLOSED_FORMAT), month, keys }) =
+    let Ok(FrameLine::Statement { format: format @ FORMAT..=DEPARTURE_FORMAT, month, keys }) =
         serde_json::from_str(line)
     else {
         return Err("it is not the first line of a statement that this release can read");
@@ -99,7 +101,8 @@ fn read_header(line: &str) -> Result<VerifiedStatement, &'static str> {
         keys,
         lent: Default::default(),
         sha256: String::new(),
-        is_closed: format == CLOSED_FORMAT,
+        is_closed: format >= CLOSED_FORMAT,
+        departed_at: None,
     })
 }
 
@@ -131,6 +134,7 @@ impl<'a> StatementReader<'a> {
             return Err("a batch before it is not part of the closed month");
         }
         self.has_close = true;
+        self.statement.departed_at = close.departed_at().cloned();
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use fabric_quic::trust::site_key::SiteKey;
 use specs::usage::{MonthClose, RecordStatus, TaggedRecord, TimeSpan, UsageEntry};
 
 use super::close::{BatchChains, BatchName, SignedClose};
-use super::frame::{CLOSED_FORMAT, FrameLine, KeyText};
+use super::frame::{CLOSED_FORMAT, DEPARTURE_FORMAT, FrameLine, KeyText};
 use super::signed_text::{FORMAT, SignedBatch, digest, month_text, record_line};
 
 pub struct WrittenStatement {
@@ -73,7 +73,11 @@ pub fn write(
         }
         text += &line_of(&FrameLine::Signatures(batch.signed));
     }
-    let format = if close.is_some() { CLOSED_FORMAT } else { FORMAT };
+    let format = match &close {
+        Some(close) if close.departed_at().is_some() => DEPARTURE_FORMAT,
+        Some(_) => CLOSED_FORMAT,
+        None => FORMAT,
+    };
     if let Some(close) = close {
         used.extend(close.signers(crypto, &keys).into_iter().flatten());
         text += &line_of(&FrameLine::Close(close));

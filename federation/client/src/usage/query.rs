@@ -34,6 +34,8 @@ pub struct MissingUsage {
     entries: u64,
     /// The peers whose batches it has yet to fetch.
     peers: Vec<String>,
+    /// Those of them that are no longer joined.
+    departed: Vec<String>,
 }
 
 pub fn unfiltered(period: TimeSpan, view: UsageView) -> UsageQuery {
@@ -63,6 +65,7 @@ impl UsagePages {
         let Some(query) = self.query.take() else { return Ok(None) };
         let page = client.call(rpc::UsageReport, &query).await?;
         self.missing.add_page(page.missing, &page.awaited_peers);
+        self.missing.add_departed(&page.departed_peers);
         self.query = page.cursor.map(|cursor| UsageQuery { cursor: Some(cursor), ..query });
         Ok(Some(page))
     }
@@ -117,9 +120,13 @@ impl MissingUsage {
         self.peers.extend(awaited_peers.iter().map(ToString::to_string));
     }
 
+    pub fn add_departed(&mut self, peers: &[SiteId]) {
+        self.departed.extend(peers.iter().map(ToString::to_string));
+    }
+
     /// Fails if anything is missing, so that no program takes the output for complete.
     pub fn check(&self) -> ClientResult<()> {
-        let Self { entries, peers } = self;
+        let Self { entries, peers, departed } = self;
         if *entries > 0 {
             let message = format!(
                 "the output may be incomplete: the leader lacks {entries} of the journal's entries"
@@ -128,6 +135,17 @@ impl MissingUsage {
                 "a new controller fetches them by itself; if a restored backup lacked them, copy \
                  the old `usage/*.log`; after damage, stop the controller, move its folder `usage` \
                  aside and start it",
+            ));
+        }
+        if !departed.is_empty() {
+            let message = format!(
+                "the output may lack signed hours: this site was restored, and its peering with {} \
+                 ended before it had fetched their records",
+                departed.join(", ")
+            );
+            return Err(ClientError::internal(message).with_hint(
+                "join that site again with a token, which fetches the records, and then leave it; or \
+                 ask its owner for `federation usage statement`",
             ));
         }
         if peers.is_empty() {
@@ -140,7 +158,7 @@ impl MissingUsage {
         );
         Err(ClientError::internal(message).with_hint(format!(
             "it fetches them by itself from site version {} on, if the peer is reachable and its \
-             release supports that version; the leader's log has the obstacle",
+             release supports that version; `federation doctor` names a peer that is not",
             ClusterVersion::COPIES
         )))
     }

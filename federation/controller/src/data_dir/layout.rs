@@ -71,7 +71,8 @@ pub struct InitOptions {
     pub dir: PathBuf,
     /// The address of `/metrics`; a free loopback port by default.
     pub metrics: Option<SocketAddr>,
-    pub country: Country,
+    /// None if the operator has named none.
+    pub country: Option<Country>,
     pub terms: Terms,
     pub lend: Vec<LendRule>,
     /// Which GPUs jobs may run on.
@@ -151,11 +152,12 @@ pub fn stage_init(
     let admin = save_first_credentials(env, &keys, id, &options.dir)?;
     let spec = SiteSpec {
         site: site.clone(),
-        country: options.country,
+        country: options.country.unwrap_or(Country::assumed()),
         terms: options.terms.clone(),
         lend: options.lend.clone(),
         trust: Some(options.trust),
         isolation: Some(options.isolation.clone()),
+        is_country_stated: options.country.is_some(),
     };
     write_durably(&options.dir.join(FOUNDING_FILE), &spec.encode())?;
     let config =

@@ -12,6 +12,7 @@ pub(crate) mod connections;
 pub(crate) mod controller_calls;
 pub(crate) mod departures;
 pub(crate) mod elections;
+pub(crate) mod listed_sites;
 pub(crate) mod peer_calls;
 pub(crate) mod peer_link_faults;
 pub(crate) mod peer_reports;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_quic::connection::{CallError, CallOptions, Connection};
+use fabric_quic::endpoint::ConnectError;
 use fabric_quic::pool::{CONTROL, WAITS, class_of};
 use fabric_quic::search::Pace;
 use fabric_quic::short_report::LastExchange;
@@ -215,6 +216,7 @@ pub(crate) async fn connect(
     match shared.pool.get_any(&addresses, &expect, class, avoid).await {
         Ok((address, connection)) => {
             link.faults.recover(peer, clock.now(), FaultStep::Dial);
+            link.faults.set_refused(false);
             link.memory.lock().address = Some(address);
             Ok(connection)
         }
@@ -222,6 +224,8 @@ pub(crate) async fn connect(
             Err(unreachable(format!("no other controller of {peer} is known")))
         }
         Err(failed) => {
+            let mut errors = failed.iter().map(|it| &it.error);
+            link.faults.set_refused(errors.any(|it| matches!(it, ConnectError::Rejected(_))));
             let why: Vec<String> = failed.iter().map(ToString::to_string).collect();
             let why = why.join("; ");
             link.faults.fail(peer, clock.now(), clock.wall(), FaultStep::Dial, why.clone());

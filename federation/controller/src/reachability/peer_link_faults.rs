@@ -1,5 +1,7 @@
 //! The last failure to reach a peer. It is retained after recovery, for later diagnosis.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use parking_lot::Mutex;
 use specs::id::{ControllerId, SiteId};
 use specs::unit::{Instant, Millis, Timestamp};
@@ -31,6 +33,8 @@ struct SeenFault {
 pub(crate) struct LinkFaults {
     last: Mutex<Option<SeenFault>>,
     answered_at: Mutex<Option<Instant>>,
+    /// The peer has refused this site's certificate at the last dial.
+    is_refused: AtomicBool,
 }
 
 impl LinkFaults {
@@ -84,13 +88,18 @@ impl LinkFaults {
         }
     }
 
+    pub(crate) fn set_refused(&self, is_refused: bool) {
+        self.is_refused.store(is_refused, Ordering::Relaxed);
+    }
+
     pub(crate) fn answered_at(&self) -> Option<Instant> {
         *self.answered_at.lock()
     }
 
     pub(crate) fn view(&self, controller: ControllerId) -> Option<LinkError> {
         let SeenFault { why, at, is_over, .. } = self.last.lock().clone()?;
-        Some(LinkError { inbound: false, why, at, is_over, controller })
+        let is_refusal = !is_over && self.is_refused.load(Ordering::Relaxed);
+        Some(LinkError { inbound: false, why, at, is_over, controller, is_refusal })
     }
 }
 

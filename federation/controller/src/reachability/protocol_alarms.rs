@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use fabric_quic::identity::Identity;
 use federation_core::State;
 use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{NodeId, SiteId};
 use specs::unit::{Instant, Millis};
+use specs::wire::client::{CallerKind, UnknownCaller};
 
 /// The same alarm is logged at most this often.
 const LOG_GAP: Millis = Millis(30_000);
@@ -41,14 +43,23 @@ pub(crate) struct ProtocolAlarms {
     times: Mutex<u64>,
     /// The last reports of nodes that the site does not have.
     unknown_nodes: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The same for stores and controllers.
+    unknown_servers: Mutex<BTreeMap<UnknownCaller, Instant>>,
 }
 
-specs::collections!(ProtocolAlarms: open.lock(), unknown_nodes.lock());
+specs::collections!(ProtocolAlarms: open.lock(), unknown_nodes.lock(), unknown_servers.lock());
 
 /// True if the same request would be refused again. A conflict only means that the state has
 /// changed in the meantime.
 pub(crate) fn lasts(fault: &Fault) -> bool {
     !fault.code.is_retryable() && fault.code != FaultCode::Conflict
+}
+
+fn is_enrolled(state: &State, server: &UnknownCaller) -> bool {
+    if server.kind == CallerKind::Store {
+        return state.stores.keys().any(|name| name.as_str() == server.name);
+    }
+    state.controllers.keys().any(|id| id.to_string() == server.name)
 }
 
 impl ProtocolAlarms {
@@ -86,6 +97,27 @@ impl ProtocolAlarms {
         }
     }
 
+    /// Records a call from a machine that the site does not have.
+    pub(crate) fn note_unknown(&self, now: Instant, caller: &Identity) {
+        let (kind, name) = match caller {
+            Identity::Agent { node, .. } => return self.note_unknown_node(now, node),
+            Identity::Store { name, .. } => (CallerKind::Store, name.to_string()),
+            Identity::Controller { id, .. } => (CallerKind::Controller, id.to_string()),
+            Identity::User { .. } | Identity::Anonymous => return,
+        };
+        self.unknown_servers.lock().insert(UnknownCaller { kind, name }, now);
+    }
+
+    /// The machines that have called recently, and that the site still does not have.
+    pub(crate) fn unknown_callers(&self, now: Instant, state: &State) -> Vec<UnknownCaller> {
+        let nodes = self.unknown_nodes(now).into_iter().filter(|it| !state.nodes.contains(it));
+        let nodes = nodes.map(|it| UnknownCaller { kind: CallerKind::Node, name: it.to_string() });
+        let servers = self.unknown_servers.lock();
+        let recent = servers.iter().filter(|(_, last)| now.since(**last) < CURRENT_FOR);
+        let unknown = recent.map(|(caller, _)| caller.clone()).filter(|it| !is_enrolled(state, it));
+        nodes.chain(unknown).collect()
+    }
+
     /// Nodes that the site does not have and that have reported recently.
     pub(crate) fn unknown_nodes(&self, now: Instant) -> Vec<NodeId> {
         let mut nodes = self.unknown_nodes.lock();
@@ -107,6 +139,7 @@ impl ProtocolAlarms {
 
     pub(crate) fn forget_departed(&self, now: Instant, state: &State) {
         self.unknown_nodes.lock().retain(|_, last| now.since(*last) < UNKNOWN_FOR);
+        self.unknown_servers.lock().retain(|_, last| now.since(*last) < CURRENT_FOR);
         self.open.lock().retain(|other, _| match other {
             Counterpart::Home(peer) | Counterpart::Host(peer) => state.peers.contains(peer),
             Counterpart::Node(node) => state.nodes.contains(node),

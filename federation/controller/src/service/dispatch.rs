@@ -14,10 +14,10 @@ use specs::wire::method::{Method, Rpc, rpc};
 use super::{
     agent, api_tokens, audit, authority, backup, buckets, burn_in, cached_copies, controller,
     credentials, data_sets, endpoint_keys, enrol, events, exposed, files, invitation, job,
-    job_check, job_status, lending, listing, login, logs, maintenance, network_check, notebooks,
-    notifications, output, output_copies, overview, peer, peer_probe, prices, quota, recovered,
-    renew, reserve, restart, script_change, script_list, sessions, settings, signals, site, sso,
-    store_requests, stores, submit, upgrade, usage, user,
+    job_check, job_status, lending, listed_sites, listing, login, logs, maintenance, network_check,
+    notebooks, notifications, output, output_copies, overview, peer, peer_probe, prices, quota,
+    recovered, renew, reserve, restart, script_change, script_list, sessions, settings, signals,
+    site, sso, store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, key_rotation, list_exchange, members};
 use crate::history;
@@ -144,6 +144,9 @@ pub(super) async fn dispatch(
         SiteInvite(body) => invitation::invite(shared, request, body).await,
         SiteJoin(body) => invitation::join(shared, request, body).await,
         JoinRedeem(body) => invitation::redeem(shared, request, body).await,
+        SiteJoinListed(body) => Box::pin(listed_sites::set(shared, request, body)).await,
+        JoinListed(body) => Box::pin(listed_sites::answer(shared, request, body)).await,
+        SiteAccept(body) => Box::pin(settings::accept_country(shared, request, body)).await,
         SiteShow(Empty {}) => settings::show(shared).await,
         SiteSet(body) => settings::change(shared, request, body).await,
         UsageReport(body) => Box::pin(usage::report(shared, request, body)).await,

@@ -32,9 +32,9 @@ use crate::shared::Shared;
 /// The maximum lifetime of a token.
 const TTL_MAX: Millis = Millis(7 * 24 * 3_600_000);
 /// How long one controller of the other site may take to redeem a token.
-const REDEEM_DEADLINE: Millis = Millis(5_000);
+pub(super) const REDEEM_DEADLINE: Millis = Millis(5_000);
 /// The delay between the dials to successive controllers.
-const STAGGER: Millis = Millis(250);
+pub(super) const STAGGER: Millis = Millis(250);
 /// The timeout over all controllers. It is shorter than that of the user's command.
 const REDEEM_MAX: Millis = Millis(9_000);
 
@@ -137,7 +137,7 @@ pub(crate) async fn redeem(
 
 /// Commits a join. The chain first identifies a known site that has rotated its key, and is then
 /// recorded for an unknown one.
-async fn commit_peer(
+pub(super) async fn commit_peer(
     shared: &Shared,
     request: &ClientRequest,
     theirs: &SiteBundle,
@@ -152,7 +152,7 @@ async fn commit_peer(
     peer_keys::follow(shared, &theirs.site, theirs.chain.as_ref()).await
 }
 
-fn bundle(shared: &Shared, state: &State) -> Result<SiteBundle, Fault> {
+pub(super) fn bundle(shared: &Shared, state: &State) -> Result<SiteBundle, Fault> {
     let site = state.site.as_ref();
     let site = site.ok_or_else(|| Fault::new(FaultCode::Busy, "the site is being created"))?;
     Ok(SiteBundle {
@@ -166,7 +166,7 @@ fn bundle(shared: &Shared, state: &State) -> Result<SiteBundle, Fault> {
     })
 }
 
-fn record(bundle: &SiteBundle) -> Result<PeerRecord, Fault> {
+pub(super) fn record(bundle: &SiteBundle) -> Result<PeerRecord, Fault> {
     let country = bundle
         .country
         .parse()

@@ -2,7 +2,7 @@
 
 use federation_core::{
     Command, RecallGuests, RecallReason, SetPeering, State, find_guests, lend_rule_command,
-    rehearse_recalls,
+    lend_rules_command, rehearse_recalls,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::site::PeeringStage;
@@ -22,9 +22,13 @@ pub(crate) async fn set_rule(
 ) -> Result<RecalledGuests, Fault> {
     let state = confirm(shared, "changing a single lend rule").await?;
     let at = shared.env.clock.wall();
-    let command =
-        shared.with_leader(|leader, _| lend_rule_command(&state, leader, &change, at))??;
-    let command = Command::SetLendRule(command);
+    if change.all.is_some() {
+        state.version.require(ClusterVersion::V35, "replacing all lend rules")?;
+    }
+    let command = shared.with_leader(|leader, _| match &change.all {
+        Some(all) => Ok(lend_rules_command(&state, leader, all.rules.clone(), at)),
+        None => lend_rule_command(&state, leader, &change, at).map(Command::SetLendRule),
+    })??;
     let guests = rehearse_recalls(&state, &command)?;
     if !change.is_dry_run {
         audited::propose(shared, request, command).await?;

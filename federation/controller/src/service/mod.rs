@@ -14,7 +14,7 @@ use fabric_quic::short_report::ShortResponse;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
-use specs::site::{SiteSetRequest, TermsChange};
+use specs::site::SiteSetRequest;
 use specs::wire::client::GatewayCall;
 use specs::wire::method::{Method, Plane};
 
@@ -52,6 +52,7 @@ mod job_check;
 mod job_status;
 mod kept_log;
 mod lending;
+pub(crate) mod listed_sites;
 mod listing;
 mod login;
 mod logs;
@@ -115,6 +116,7 @@ impl ControllerService {
 
 pub(crate) use forward::answer_or_forward;
 pub(crate) use peer_probe::link_errors;
+pub use sso::check_provider;
 
 impl Service for ControllerService {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Bytes, Fault>> {
@@ -154,6 +156,11 @@ impl Service for ControllerService {
                 shared.group.handle_lane(lane).await;
             }
         })
+    }
+
+    fn controllers(&self) -> Vec<String> {
+        let Ok(shared) = self.shared() else { return Vec::new() };
+        shared.group.inspect(federation_core::own_addresses)
     }
 
     fn connected(&self, connection: &Connection) {
@@ -214,6 +221,7 @@ async fn check_member(shared: &Shared, request: &Request) -> Result<(), Fault> {
     };
     let Err(fault) = members::check(shared, *id, key, request.method).await else { return Ok(()) };
     audited::note_refusal(shared, &request.clone().into(), "", fault.code);
+    shared.alarms.note_unknown(shared.env.clock.now(), &request.caller);
     Err(forward::refusal_of_controller(shared, request.method, fault))
 }
 
@@ -258,10 +266,8 @@ async fn admit(shared: &Shared, request: &mut ClientRequest) -> Result<(), Fault
         key_rotation::check_current(shared, &state)?;
     }
     let admitted = authenticate::admit(shared, &state, request, consistency).await;
-    if let (Err(fault), Identity::Agent { node, .. }) = (&admitted, &request.caller)
-        && fault.code == FaultCode::NotFound
-    {
-        shared.alarms.note_unknown_node(shared.env.clock.now(), node);
+    if admitted.as_ref().is_err_and(|fault| fault.code == FaultCode::NotFound) {
+        shared.alarms.note_unknown(shared.env.clock.now(), &request.caller);
     }
     admitted
 }
@@ -269,22 +275,7 @@ async fn admit(shared: &Shared, request: &mut ClientRequest) -> Result<(), Fault
 /// Clients read the settings with a `site.set` that changes nothing, as earlier releases require.
 fn is_read_of_settings(request: &ClientRequest) -> bool {
     request.method == Method::SiteSet
-        && SiteSetRequest::decode(&request.body).is_ok_and(|it| {
-            let SiteSetRequest {
-                terms,
-                lend,
-                isolation,
-                repair_preemption,
-                network_check_nodes,
-                token_ttl_max,
-            } = it;
-            terms == TermsChange::default()
-                && lend.is_none()
-                && isolation.is_empty()
-                && repair_preemption.is_none()
-                && network_check_nodes.is_none()
-                && token_ttl_max.is_none()
-        })
+        && SiteSetRequest::decode(&request.body).is_ok_and(|it| it == SiteSetRequest::default())
 }
 
 /// True if a handler's fault denies access to a user or to the holder of a token.

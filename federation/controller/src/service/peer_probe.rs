@@ -243,7 +243,14 @@ pub(crate) fn link_errors(shared: &Shared, peer: &SiteId) -> Vec<LinkError> {
              do not arrive there"
         );
         let at = shared.env.clock.wall().minus(Timestamp(ago.0));
-        errors.push(LinkError { inbound: true, why, at, is_over: false, controller: shared.id });
+        errors.push(LinkError {
+            inbound: true,
+            why,
+            at,
+            is_over: false,
+            controller: shared.id,
+            is_refusal: false,
+        });
     }
     errors
 }

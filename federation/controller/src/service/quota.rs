@@ -56,10 +56,11 @@ pub(crate) async fn set(
         storage,
         budget,
         price,
+        removes_priority_default: removes_default,
     } = args;
     let state = shared.confirm().await?;
     state.version.require(ClusterVersion::QUEUEING, "quota")?;
-    let has_priority = max.is_some() || default.is_some();
+    let has_priority = max.is_some() || default.is_some() || removes_default;
     if has_priority {
         state.version.require(ClusterVersion::ENDINGS, "a priority of an account")?;
         check_priorities(&state, &account, max, default)?;
@@ -68,6 +69,7 @@ pub(crate) async fn set(
         (cpus.is_some(), ClusterVersion::ISOLATION, "a quota of CPUs"),
         (storage.is_some(), ClusterVersion::FILES, "a storage limit"),
         (price.is_some(), ClusterVersion::V35, "a highest price"),
+        (removes_default, ClusterVersion::V35, "removing a default priority"),
     ];
     for (_, version, name) in features.into_iter().filter(|(is_used, ..)| *is_used) {
         state.version.require(version, name)?;
@@ -106,7 +108,7 @@ pub(crate) async fn set(
         audited::propose(shared, request, Command::SetPriceLimit(command)).await?;
     }
     if has_priority {
-        let command = SetPriorities { account, max, default };
+        let command = SetPriorities { account, max, default, removes_default };
         audited::propose(shared, request, Command::SetPriorities(command)).await?;
     }
     Ok(QuotaChanged { remarks, knows_priorities: true })

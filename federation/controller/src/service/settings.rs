@@ -1,15 +1,17 @@
-//! Shows and changes the site's terms, lend rules and isolation of jobs.
+//! Shows and changes the site's country, terms, lend rules and isolation of jobs.
 
 use std::sync::Arc;
 
 use federation_core::{
-    Command, REUSABLE_TTL_MAX, Reply, SetIsolation, SetNetworkChecks, SetRepairPolicy, SetSite,
-    SetTokenLimit, State, checked_gang_nodes, isolation_settings, token_ttl_max,
+    Command, REUSABLE_TTL_MAX, Reply, SetCountry, SetIsolation, SetNetworkChecks, SetRepairPolicy,
+    SetSite, SetTokenLimit, State, checked_gang_nodes, isolation_settings, misplaced_data,
+    site_views, token_ttl_max,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::jobfile::written_span;
-use specs::site::{SiteSetRequest, SiteSettings};
+use specs::site::{IsolationChange, SiteSetRequest, SiteSettings};
 use specs::version::ClusterVersion;
+use specs::wire::client::{AcceptPeerCountry, Empty};
 
 use crate::access::audited;
 use crate::request::ClientRequest;
@@ -32,6 +34,7 @@ pub(crate) async fn change(
         repair_preemption,
         network_check_nodes,
         token_ttl_max,
+        country,
     } = body;
     // Terms are set with the rule's own method, which checks them.
     lend.iter_mut().flat_map(|lend| &mut lend.rules).for_each(|rule| rule.terms = None);
@@ -42,25 +45,12 @@ pub(crate) async fn change(
         .check()
         .map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
     let mut commands = Vec::new();
-    if isolation.withholds_credentials.is_some() {
-        state.version.require(ClusterVersion::V35, "--credentials-at-peers")?;
-    }
-    if isolation.withholds_names.is_some() {
-        state.version.require(ClusterVersion::BILLING, "--names-at-peers")?;
-    }
-    if isolation.refuses_guest_sessions.is_some() {
-        state.version.require(ClusterVersion::SESSIONS, "--guest-sessions")?;
-    }
-    if !isolation.network.is_empty() {
-        state
-            .version
-            .require(ClusterVersion::TENANT_SEPARATION, "separating the networks of jobs")?;
+    if let Some(country) = country {
+        state.version.require(ClusterVersion::V35, "--country")?;
+        commands.push(Command::SetCountry(SetCountry { country }));
     }
     if !isolation.is_empty() {
-        let feature = "setting --run-as, --uid-range or --guests";
-        state.version.require(ClusterVersion::ISOLATION, feature)?;
-        let policy = isolation.onto(state.isolation());
-        policy.check().map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
+        check_isolation(&state, &isolation)?;
         commands.push(Command::SetIsolation(SetIsolation { change: isolation.0 }));
     }
     if let Some(preempts_equal_priority) = repair_preemption {
@@ -86,7 +76,62 @@ pub(crate) async fn change(
             return Err(fault);
         }
     }
-    Ok(settings(&shared.confirm().await?))
+    let state = shared.confirm().await?;
+    let remarks = if country.is_some() { country_remarks(shared, &state) } else { Vec::new() };
+    Ok(SiteSettings { remarks, ..settings(&state) })
+}
+
+fn check_isolation(state: &State, change: &IsolationChange) -> Result<(), Fault> {
+    if change.withholds_credentials.is_some() {
+        state.version.require(ClusterVersion::V35, "--credentials-at-peers")?;
+    }
+    if change.withholds_names.is_some() {
+        state.version.require(ClusterVersion::BILLING, "--names-at-peers")?;
+    }
+    if change.refuses_guest_sessions.is_some() {
+        state.version.require(ClusterVersion::SESSIONS, "--guest-sessions")?;
+    }
+    if !change.network.is_empty() {
+        let feature = "separating the networks of jobs";
+        state.version.require(ClusterVersion::TENANT_SEPARATION, feature)?;
+    }
+    let feature = "setting --run-as, --uid-range or --guests";
+    state.version.require(ClusterVersion::ISOLATION, feature)?;
+    let policy = change.onto(state.isolation());
+    policy.check().map_err(|why| Fault::new(FaultCode::InvalidArgument, why))
+}
+
+/// Names the peers and the data that do not follow a change of the country.
+fn country_remarks(shared: &Shared, state: &State) -> Vec<String> {
+    let mut remarks = Vec::new();
+    let sites = shared.with_view(|leader| site_views(state, Vec::new(), leader));
+    for view in sites.iter().filter(|view| !view.own) {
+        let peer = &view.site;
+        if view.is_older {
+            remarks.push(format!(
+                "{peer} keeps the country of its join until its operator finalizes the upgrade to \
+                 site version {}; this site refuses its jobs that forbid the new one",
+                ClusterVersion::V35
+            ));
+        } else if !view.connected {
+            remarks.push(format!("{peer} is not connected, and has not heard of the country yet"));
+        }
+    }
+    for name in misplaced_data(state) {
+        remarks
+            .push(format!("the data set {name} is stored here, and its rules forbid the country"));
+    }
+    remarks
+}
+
+pub(crate) async fn accept_country(
+    shared: &Shared,
+    request: &ClientRequest,
+    body: AcceptPeerCountry,
+) -> Result<Empty, Fault> {
+    shared.confirm().await?.version.require(ClusterVersion::V35, "accepting a country")?;
+    audited::propose(shared, request, Command::AcceptCountry(body)).await?;
+    Ok(Empty {})
 }
 
 fn settings(state: &State) -> SiteSettings {
@@ -105,6 +150,8 @@ fn settings(state: &State) -> SiteSettings {
         unfenced_gang_nodes: unfenced_gang_nodes(state),
         network_check_nodes: checked_gang_nodes(state).unwrap_or(0),
         token_ttl_max: token_ttl_max(state),
+        country: state.site.as_ref().map(|site| site.country),
+        remarks: Vec::new(),
     }
 }
 

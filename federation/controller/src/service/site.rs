@@ -15,8 +15,8 @@ use specs::site::PeeringStage;
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    CordonGpuRequest, Empty, GpuViews, GrantViews, LoanViews, NO_DEADLINE, NodeDrain, NodeFence,
-    NodeRemove, NodeRemoved, NodeView, NodeViews, SiteView, SiteViews,
+    CallerKind, CordonGpuRequest, Empty, GpuViews, GrantViews, LoanViews, NO_DEADLINE, NodeDrain,
+    NodeFence, NodeRemove, NodeRemoved, NodeView, NodeViews, SiteView, SiteViews, UnknownCaller,
 };
 use specs::wire::listing::{GpuList, Page};
 use specs::wire::peer::ClassCapacity;
@@ -31,6 +31,8 @@ use crate::usage::signatures::keys_of;
 
 /// The reason of a drain is truncated to this many bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
+/// A site that takes this one for its peer dials it at least this often.
+const CALLING_SITE_SPAN: Millis = Millis(15_000);
 
 specs::message! {
     /// The position of a node in a listing.
@@ -282,8 +284,29 @@ pub(crate) fn sites(
     request: &ClientRequest,
     state: &State,
 ) -> Result<SiteViews, Fault> {
-    let sites = visible_sites(shared, request.principal()?, state, site_capacity(state));
-    Ok(SiteViews { revision: state.revision, sites })
+    let principal = request.principal()?;
+    let sites = visible_sites(shared, principal, state, site_capacity(state));
+    let mut views = SiteViews { revision: state.revision, sites, ..SiteViews::default() };
+    if principal.sees_all_accounts {
+        views.awaited = shared.listed_sites.views(state);
+        let former = state.former_peers.iter().map(|it| it.site.clone());
+        views.former_peers = former.filter(|site| !state.peers.contains(site)).collect();
+        views.unknown_callers = unknown_callers(shared, state);
+    }
+    Ok(views)
+}
+
+fn unknown_callers(shared: &Shared, state: &State) -> Vec<UnknownCaller> {
+    let clock = &shared.env.clock;
+    let mut sites = shared.trust.untrusted_callers(clock.wall().before(CALLING_SITE_SPAN));
+    // Of two sites that join, one records the other first.
+    sites.retain(|site| !state.peers.contains(site) && !state.listed_sites.contains(site));
+    let mut callers = Vec::new();
+    for site in sites {
+        callers.push(UnknownCaller { kind: CallerKind::Site, name: site.to_string() });
+    }
+    callers.extend(shared.alarms.unknown_callers(clock.now(), state));
+    callers
 }
 
 /// This site with the given capacity, and its peers, as the principal may see them.

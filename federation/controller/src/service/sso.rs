@@ -96,7 +96,11 @@ fn replaces_used_issuer(state: &State, provider: &SsoProvider) -> bool {
     !old.has_issuer(&provider.issuer) && identities.any(|it| old.has_issuer(&it.issuer))
 }
 
-fn check_provider(provider: &SsoProvider) -> Result<(), Fault> {
+/// Checks the texts of a provider.
+///
+/// # Errors
+/// The one that is empty, too long or malformed.
+pub fn check_provider(provider: &SsoProvider) -> Result<(), Fault> {
     let settings = [&provider.issuer, &provider.client_id, &provider.groups_claim];
     if settings.iter().any(|text| text.is_empty() || text.len() > SETTING_BYTES_MAX) {
         let message =

@@ -1,7 +1,8 @@
 //! Answers the pages of usage reports, exports and statements.
 
 use federation_core::{
-    UsageSelection, awaited_peers, closes_of, job_goodput, lacks_batches, open_reason,
+    UsageSelection, awaited_peers, closes_of, departure_closes_of, job_goodput, lacks_batches,
+    open_reason,
 };
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
@@ -86,6 +87,11 @@ fn first_page(shared: &Shared, selection: &UsageSelection) -> Result<UsagePage, 
     awaited_peers.retain(|_| selection.jobs.is_none());
     Ok(UsagePage {
         missing: awaited_peers.len() as u64,
+        departed_peers: awaited_peers
+            .iter()
+            .filter(|it| !state.peers.contains(*it))
+            .cloned()
+            .collect(),
         awaited_peers,
         cursor: Some(cursor_in(state, None)),
         unknown: selection.unknown(),
@@ -125,8 +131,12 @@ pub(crate) async fn statement(
     let is_awaited = cursor.is_none() && lacks_batches(&state, &peer, month);
     // A later page could have a close whose batches are beyond the cursor's end.
     let is_first = cursor.is_none();
+    let mut closes = closes_of(&state, &peer, month.start);
+    closes.extend(departure_closes_of(&state, &peer, month.start));
+    let has_departed = is_awaited && !state.peers.contains(&peer);
     Ok(StatementPage {
-        closes: if is_first { closes_of(&state, &peer, month.start) } else { Vec::new() },
+        closes: if is_first { closes } else { Vec::new() },
+        departed_peers: Vec::from_iter(has_departed.then(|| peer.clone())),
         open_reason: open_reason(&state, &peer, month, shared.env.clock.wall())
             .filter(|_| is_first),
         authorities,

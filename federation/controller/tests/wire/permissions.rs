@@ -35,7 +35,8 @@ const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fenc
     reservation.end site.pause loan.recall node.check-network price.set credit.enter";
 const ADMINISTER: &str = "site.invite site.join site.set link.set controller.add \
     controller.remove controller.transfer backup.open backup.read upgrade.finalize \
-    upgrade.rehearse user.add user.set user.remove user.token site.leave lend.set \
+    site.accept site.join-listed upgrade.rehearse \
+    user.add user.set user.remove user.token site.leave lend.set \
     endpoint.add endpoint.remove authority.prepare authority.rotate \
     store.enrol store.remove sso.set backup.records recovered.list recovered.remove";
 

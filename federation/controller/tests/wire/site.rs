@@ -79,7 +79,7 @@ impl Site {
             advertise: None,
             dir: root.path().join("c1"),
             metrics: None,
-            country: "DE".parse().unwrap(),
+            country: Some("DE".parse().unwrap()),
             terms: Terms::default(),
             lend: Vec::new(),
             trust: Trust::Declared,

@@ -135,8 +135,11 @@ impl Peers {
         due_recalls::poll(state, clock.at, commands);
         self.unsent_loans.forget_former_hosts(state);
         self.tracked.retain(|site, _| state.peers.contains(site));
-        for (site, TrackedPeer { host, home, departure, .. }) in &mut self.tracked {
+        for (site, TrackedPeer { host, home, departure, usage, .. }) in &mut self.tracked {
             let has_unsent = state.peering(site).stage >= PeeringStage::Leaving && has_unsent(site);
+            if usage.awaits_departure_close(state, site) {
+                departure.note_open_month(clock.now);
+            }
             commands.extend(departure.poll(
                 clock,
                 state,

@@ -26,6 +26,7 @@ use specs::released::reason::shown;
 use specs::signals::DataSet;
 use specs::site::PeeringStage;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
+use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, Cause, Ending, JobEndpoint, Outcome};
 use specs::wire::client::{
     AttemptView, DataView, GpuView, GrantView, HealthLimitsView, JobState, JobView, LoanView,
@@ -458,6 +459,9 @@ pub fn site_views(
                 .map(|(it, _)| rules::lend::pauses(state, it.wall()))
                 .unwrap_or_default(),
             offers: Vec::new(),
+            announced_country: None,
+            is_country_assumed: site.is_country_assumed(),
+            is_older: state.version < ClusterVersion::V35,
         });
     }
     views.extend(state.peers.values().map(|peer| peer_view(state, peer, leader)));
@@ -473,6 +477,9 @@ fn peer_view(state: &State, peer: &Peer, leader: Option<(&Leader, Instant)>) -> 
     SiteView {
         site: peer.site.clone(),
         country: Some(peer.country),
+        announced_country: peer.announced_country,
+        is_country_assumed: false,
+        is_older: reported.is_some_and(|it| it.is_older),
         own: false,
         connected: heard.is_some() && peer.suspicion.is_none(),
         suspected: peer.suspicion.is_some(),

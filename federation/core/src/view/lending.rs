@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use federation_state::apply::apply;
 use federation_state::apply::peering::stages::check_peer;
-use federation_state::command::{Command, Reply, SetLendRule};
+use federation_state::command::{Command, ReplaceLendRules, Reply, SetLendRule};
 use federation_state::rules::recall::{SINCE, protected_until};
 use federation_state::state::{Guest, Lease, RecallReason, State};
 use specs::fault::{Fault, FaultCode};
@@ -33,10 +33,26 @@ pub fn lend_rule_command(
     request: &LendRuleRequest,
     at: Timestamp,
 ) -> Result<SetLendRule, Fault> {
-    request.to.iter().try_for_each(|peer| check_peer(state, peer))?;
+    // A site's file may have a rule for a site that has not joined yet.
+    let has_rule = state.site.iter().flat_map(|site| &site.lend).any(|rule| rule.to == request.to);
+    if !(request.removes && has_rule) {
+        request.to.iter().try_for_each(|peer| check_peer(state, peer))?;
+    }
     let rule = (!request.removes).then(|| complete_rule(state, request)).transpose()?;
     let checkpoints = leader.guest_checkpoints(state);
     Ok(SetLendRule { to: request.to.clone(), class: request.class.clone(), rule, checkpoints, at })
+}
+
+/// The command that replaces all lend rules.
+#[must_use]
+pub fn lend_rules_command(
+    state: &State,
+    leader: &Leader,
+    rules: Vec<LendRule>,
+    at: Timestamp,
+) -> Command {
+    let checkpoints = leader.guest_checkpoints(state);
+    Command::ReplaceLendRules(ReplaceLendRules { rules, checkpoints, at })
 }
 
 fn complete_rule(state: &State, request: &LendRuleRequest) -> Result<LendRule, Fault> {

@@ -115,6 +115,7 @@ impl SiteBuilder<'_> {
             lend: vec![lend],
             trust: None,
             isolation: None,
+            is_country_stated: false,
         };
         let mut site = Site {
             state: State::default(),

@@ -382,7 +382,7 @@ fn an_account_uses_the_priorities_that_an_operator_gives_it() {
     site.set_quota("acme", None, 0, 99);
     let set = |account: &str, max, default| {
         let account = account.parse().unwrap();
-        Command::SetPriorities(SetPriorities { account, max, default })
+        Command::SetPriorities(SetPriorities { account, max, default, removes_default: false })
     };
     assert!(matches!(site.apply(set("acme", Some(60), Some(30))), Reply::NoOp(_)), "too early");
     site.raise_to(ClusterVersion::ENDINGS);

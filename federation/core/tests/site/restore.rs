@@ -50,6 +50,7 @@ impl World {
             lend: vec![lend],
             trust: None,
             isolation: None,
+            is_country_stated: false,
         });
         let mut world = Self::of(State::default());
         world.apply(Command::FoundSite(FoundSite { spec, address: "berlin:1".into() }));

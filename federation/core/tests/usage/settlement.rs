@@ -1,8 +1,8 @@
 //! Closed months, later settings, and withheld names.
 
-use federation_core::{SetIsolation, SetWeights, closes_of};
+use federation_core::{SetIsolation, SetPeering, SetWeights, closes_of, departure_closes_of};
 use specs::signals::Weights;
-use specs::site::IsolationChange;
+use specs::site::{IsolationChange, PeeringStage};
 use specs::usage::MonthClose;
 
 use super::*;
@@ -21,6 +21,27 @@ impl Lending {
     fn pass(&mut self, span: Millis) {
         self.home.advance(span);
         self.host.advance(span);
+    }
+
+    /// Ends the peering from the home, and returns the departure's closes at both sites.
+    fn depart(&mut self, stage: PeeringStage) -> [Vec<MonthClose>; 2] {
+        let [home, host] = [&self.home, &self.host].map(|it| it.state.own().unwrap().clone());
+        let command = SetPeering { peer: host.clone(), stage, deadline: None };
+        self.home.apply(Command::SetPeering(command));
+        for _ in 0..100 {
+            if self.host.state.peers.contains(&home) {
+                self.host.report_to(&mut self.home);
+            }
+            if self.home.state.peers.contains(&host) {
+                self.home.report_to(&mut self.host);
+            }
+            self.pass(Millis(1_000));
+            self.home.poll();
+            self.host.poll();
+        }
+        assert!(self.home.state.peers.is_empty());
+        [(&self.home, host), (&self.host, home)]
+            .map(|(site, peer)| departure_closes_of(&site.state, &peer, Timestamp(0)))
     }
 
     /// The close of the first month, which both sites must agree on.
@@ -94,6 +115,25 @@ fn month_closes_when_both_clocks_have_passed_it() {
         it.pass(JANUARY);
         it.exchange_both_ways();
         assert_eq!(it.close().unwrap().months.end, Timestamp(JANUARY.0));
+    }
+}
+
+#[test]
+fn departure_closes_the_running_month_with_its_last_batch() {
+    let mut it = Lending::ended(ClusterVersion::V35, ClusterVersion::V35);
+    let [at_home, at_host] = it.depart(PeeringStage::Leaving);
+    assert_eq!(at_home, at_host);
+    assert_eq!(at_home[0].last_batches.len(), 1);
+    assert!(it.host.state.peers.is_empty());
+}
+
+#[test]
+fn departure_by_force_or_from_an_older_peer_closes_nothing() {
+    for (host, stage) in
+        [(ClusterVersion::V35, PeeringStage::Forced), (BILLING, PeeringStage::Leaving)]
+    {
+        let mut it = Lending::ended(ClusterVersion::V35, host);
+        assert_eq!(it.depart(stage), [[], []]);
     }
 }
 

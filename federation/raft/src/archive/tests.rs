@@ -135,6 +135,7 @@ fn state(jobs: u64) -> State {
         lend: Vec::new(),
         trust: None,
         isolation: None,
+        is_country_stated: false,
     };
     let mut state = State::default();
     let found = FoundSite { spec: Arc::new(spec), address: "a:1".to_owned() };

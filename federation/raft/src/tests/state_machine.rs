@@ -26,6 +26,7 @@ fn command(index: u64) -> Entry {
         lend: Vec::new(),
         trust: None,
         isolation: None,
+        is_country_stated: false,
     };
     let found = FoundSite { spec: Arc::new(spec), address: "a:1".to_owned() };
     let payload = EntryPayload::Normal(Payload::of(&Command::FoundSite(found)));

@@ -134,6 +134,7 @@ fn effects_reach_every_member() {
         lend: Vec::new(),
         trust: None,
         isolation: None,
+        is_country_stated: false,
     };
     let found = FoundSite { spec: Arc::new(spec), address: "a:1".to_owned() };
     cluster.propose(&Command::FoundSite(found));

@@ -115,6 +115,7 @@ impl Site {
             lend: setup.lend_rules(),
             trust: None,
             isolation: None,
+            is_country_stated: false,
         };
         let retention = Retention { jobs: ENDED_KEPT, age_min: Millis(0) };
         let mut leader = Leader::new(Instant(0), 1).archiving(retention);

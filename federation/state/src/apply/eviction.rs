@@ -96,6 +96,7 @@ pub(crate) fn name_cause(lease: &Lease, outcome: &mut Outcome) {
     let detail = match lease.stop {
         Some(StopReason::Drained) => reason::DRAIN_DEADLINE,
         Some(StopReason::Reserved) => "its node is reserved for others",
+        Some(StopReason::Residency) => "its site is in a country that its data residency forbids",
         Some(StopReason::Left) => reason::GANG_NODE_LEFT,
         Some(
             StopReason::Cancel

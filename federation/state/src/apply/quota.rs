@@ -114,6 +114,9 @@ pub(crate) fn set_priorities(
     }
     let mut quota = state.quotas.get(&command.account).cloned().unwrap_or_else(unlimited);
     quota.priority_max = command.max.or(quota.priority_max).filter(|max| *max < PRIORITY_MAX);
+    if command.removes_default {
+        quota.priority_default = None;
+    }
     quota.priority_default = command.default.or(quota.priority_default);
     store(state, fx, &command.account, quota)
 }

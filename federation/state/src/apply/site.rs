@@ -11,8 +11,8 @@ use super::effect::{Effect, Effects};
 use super::node::recorded_time;
 use super::rename_node;
 use crate::command::{
-    AcceptNode, AcceptPeer, AddController, AddPeer, EnrolNode, FoundSite, IssueNodesToken,
-    IssueToken, PeerRecord, RemoveController, RemoveToken, Reply,
+    AcceptNode, AcceptPeer, AddController, AddListedPeer, AddPeer, EnrolNode, FoundSite,
+    IssueNodesToken, IssueToken, PeerRecord, RemoveController, RemoveToken, Reply,
 };
 use crate::rules::group_rights::check_sponsor;
 use crate::state::{Controller, Engine, Node, Peer, State, Token, TokenKind};
@@ -137,7 +137,10 @@ fn insert_peer(state: &mut State, fx: &mut Effects, record: &PeerRecord) -> Resu
         moved: Revision(0),
         is_revision_pinned: false,
         keys: OrDefault::default(),
+        announced_country: None,
+        departure_close: None,
     };
+    state.agreed.listed_sites.remove(&record.site);
     super::peering::stages::handle_join(state, &mut peer);
     state.agreed.peers.insert(record.site.clone(), peer);
     super::metering::restored::handle_join(state, &record.site);
@@ -166,6 +169,18 @@ fn use_token(state: &mut State, id: specs::id::TokenId, digest: &Blob) {
 
 pub(crate) fn add_peer(state: &mut State, fx: &mut Effects, command: &AddPeer) -> Reply {
     match insert_peer(state, fx, &command.peer) {
+        Ok(()) => Reply::Done,
+        Err(fault) => Reply::Refused(fault),
+    }
+}
+
+pub(crate) fn add_listed_peer(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &AddListedPeer,
+) -> Reply {
+    let checked = super::peering::listed::check_listed(state, &command.peer, &command.key_hash);
+    match checked.and_then(|()| insert_peer(state, fx, &command.peer)) {
         Ok(()) => Reply::Done,
         Err(fault) => Reply::Refused(fault),
     }

@@ -34,6 +34,14 @@ specs::message! {
         5 => at: Timestamp,
     }
 
+    /// Replaces all lend rules in one step, and recalls the guests beyond the new limits.
+    pub struct ReplaceLendRules {
+        1 => rules: Vec<LendRule>,
+        /// As in [`SetLendRule`].
+        2 => checkpoints: Vec<Checkpoint>,
+        3 => at: Timestamp,
+    }
+
     /// A new site proposes this once.
     pub struct SetDefaultNotice {
         1 => notice: Option<Millis>,

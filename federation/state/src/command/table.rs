@@ -17,7 +17,9 @@
 
 use specs::id::Revision;
 use specs::version::ClusterVersion;
-use specs::wire::client::{DataChange, DataDelete, EndpointAdd, EndpointRemove};
+use specs::wire::client::{
+    AcceptPeerCountry, DataChange, DataDelete, EndpointAdd, EndpointRemove, ListedSites,
+};
 use specs::wire::failure::ClearNodeFailures;
 use specs::wire::notebook::{NotebookRemoval, NotebookSettingsChange};
 
@@ -135,6 +137,13 @@ macro_rules! with_commands { ($reader:ident) => { $reader! {
     49 RecordProofs PEER_PROOFS => peering::proofs::record(state, fx, it), Site;
     170 RecallGuests RECALLS => peering::recall::recall(state, fx, it), homes(state, &it.stopped);
     171 SetLendRule RECALLS => peering::lend_rules::set(state, fx, it), Site;
+    2050 ReplaceLendRules V35 => peering::lend_rules::replace(state, fx, it), Site;
+    2051 ListSites(ListedSites) V35 => peering::listed::set(state, it), Site;
+    2052 AddListedPeer V35 => site::add_listed_peer(state, fx, it), Peer(&it.peer.site);
+    2053 SetCountry V35 => peering::countries::set_own(state, fx, it), Site;
+    2054 RecordPeerCountry V35 => peering::countries::record(state, fx, it), Site;
+    2055 AcceptCountry(AcceptPeerCountry) V35 => peering::countries::accept(state, fx, it),
+        Peer(&it.peer);
     172 SetDefaultNotice RECALLS => peering::lend_rules::set_default_notice(state, it), Site;
     173 SetPeering RECALLS => peering::stages::set(state, fx, it), Peer(&it.peer);
     174 SetYieldingHomes RECALLS => peering::stages::set_yielding(state, it), Site;
@@ -145,7 +154,8 @@ macro_rules! with_commands { ($reader:ident) => { $reader! {
     // Quotas, reservations, and the costs of sites.
     50 SetQuota QUEUEING => quota::set(state, fx, it), Account(&it.account);
     51 RemoveQuota QUEUEING => quota::remove(state, fx, it), Account(&it.account);
-    52 SetPriorities ENDINGS => quota::set_priorities(state, fx, it), Account(&it.account);
+    52 SetPriorities ENDINGS [V35 if it.removes_default]
+        => quota::set_priorities(state, fx, it), Account(&it.account);
     80 SetCosts SITES [TENANTS if it.request.expires_after.0 > 0]
         => costs::set(state, fx, it), Site;
     81 SetWeights SITES [V35 if it.weights.price_max.is_some()] [BILLING if it.at.is_some()]
@@ -215,7 +225,8 @@ macro_rules! with_commands { ($reader:ident) => { $reader! {
     1560 SetPrices BILLING => metering::prices::set(state, fx, it),
         many(it.prices.iter().map(|price| Price(&price.scope)));
     1561 EnterCredit BILLING => metering::credits::enter(state, fx, it), Credit(&it.request);
-    1590 CloseMonths BILLING => metering::closes::store(state, fx, it), Site;
+    1590 CloseMonths BILLING [V35 if it.close.departed_at.is_some()]
+        => metering::closes::store(state, fx, it), Site;
 
     // Users, keys and secrets.
     130 Audited USERS [SLURM_COMMANDS if it.attempt.is_some()]

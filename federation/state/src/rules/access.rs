@@ -304,7 +304,14 @@ pub(crate) fn is_lowered(old: &UserRights, new: &UserRights) -> bool {
 /// A restored state may list users that were removed since. They are excluded until the agents and
 /// peers have had time to show their revocation lists.
 fn check_recovery(state: &State, record: &KeyRecord, role: UserRole) -> Result<(), Fault> {
-    let Some(restored) = state.recovering else { return Ok(()) };
+    let Some(mut restored) = state.recovering else { return Ok(()) };
+    // Two restores within a minute begin one era. Peers then report the first one's revisions, and
+    // the recovery starts again as after a rollback. That must not exclude the restore's own admin.
+    if state.version >= ClusterVersion::V35
+        && let Some(last) = state.usage.restores.last()
+    {
+        restored = Revision(last.last_skipped);
+    }
     let is_new_admin = record.kind == KeyKind::Directory && record.added >= restored;
     if is_new_admin || (state.access.recovery_keeps_admins && role == UserRole::Admin) {
         return Ok(());

@@ -17,7 +17,7 @@ use super::{engines, host_network, peer_proofs, proofs, residency, resources};
 use crate::command::{LeasePlan, LoanPlan};
 use crate::state::cpu_memory::{CpuMemory, loan_nodes};
 use crate::state::index::{DrawKey, NamedKey};
-use crate::state::{BorrowedGrantKey, Gpu, Job, Node, Share, State};
+use crate::state::{BorrowedGrantKey, Gpu, Job, Node, Peer, Share, State};
 
 /// The Union's members, by ISO 3166-1: what `EU` in a residency rule stands for.
 /// Source: <https://european-union.europa.eu/principles-countries-history/eu-countries_en>.
@@ -33,6 +33,11 @@ pub(crate) fn is_of_union(country: Country) -> bool {
 /// country.
 pub fn may_go(state: &State, spec: &JobSpec, site: &SiteId, country: Country) -> bool {
     may_run_at(spec, site, country) && residency::forbidden(state, spec, site, country).is_none()
+}
+
+/// Like [`may_go`], for each country that the peer may be in.
+pub fn may_go_to(state: &State, spec: &JobSpec, peer: &Peer) -> bool {
+    peer.countries().all(|country| may_go(state, spec, &peer.site, country))
 }
 
 /// True if the job may run at this site.
@@ -259,7 +264,7 @@ fn meets_topology<'a>(spec: &JobSpec, nodes: impl Iterator<Item = Option<&'a Nod
 /// True if the loan can be drawn on the held grants, at that time.
 pub fn loan_fits(state: &State, spec: &JobSpec, plan: &LoanPlan, at: Timestamp) -> bool {
     let Some(peer) = state.peers.get(&plan.peer) else { return false };
-    let may_go = may_leave(state, spec) && may_go(state, spec, &peer.site, peer.country);
+    let may_go = may_leave(state, spec) && may_go_to(state, spec, peer);
     if peer.suspicion.is_some() || !may_go {
         return false;
     }

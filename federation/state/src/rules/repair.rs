@@ -34,6 +34,7 @@ pub(crate) fn is_stopped_for_repair(lease: &Lease) -> bool {
             | StopReason::Superseded
             | StopReason::Preempted
             | StopReason::Reserved
+            | StopReason::Residency
             | StopReason::FirstEnded
             | StopReason::Recalled,
         )

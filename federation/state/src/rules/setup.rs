@@ -54,7 +54,7 @@ pub fn avoids_home(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> b
         && !job.is_homebound()
         && fits::may_leave(state, spec)
         && state.peers.values().any(|peer| {
-            fits::may_go(state, spec, &peer.site, peer.country)
+            fits::may_go_to(state, spec, peer)
                 && avoided_sites(job, at).all(|site| *site != peer.site)
         })
 }

@@ -150,6 +150,9 @@ specs::enumeration! {
         /// It has not started, or has stalled, and one of its nodes is withdrawn for its network.
         /// Never below [`ClusterVersion::ELASTIC`].
         1160 => Network = "network",
+        /// Its site has corrected its country to one that the job forbids. Never below
+        /// [`ClusterVersion::V35`].
+        2000 => Residency = "residency",
     }
 }
 

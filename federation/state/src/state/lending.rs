@@ -66,6 +66,8 @@ specs::message! {
         4 => obeyed: Revision,
         5 => moved: Revision,
         1420 => keys: OrDefault<super::peer::PeerKeys>,
+        /// The close of the last month. A new join drops it, because further records may follow.
+        2000 => departure_close: Option<alloc::boxed::Box<specs::usage::MonthClose>>,
     }
 }
 

@@ -10,6 +10,7 @@ use specs::id::{
     Country, Epoch, GpuClass, GpuIndex, GrantId, JobId, LeaseId, NodeId, Revision, SiteId,
 };
 use specs::unit::{GpuCount, Timestamp};
+use specs::usage::MonthClose;
 #[cfg(doc)]
 use specs::version::ClusterVersion;
 use specs::wire::agent::Outcome;
@@ -33,14 +34,19 @@ specs::message! {
         /// At the home: the peer has announced that it provides proofs of granted GPUs. Invariant:
         /// never reset. Absent below [`ClusterVersion::PEER_PROOFS`].
         10 => shows: bool,
-        /// The peer's revision at which it reported `addresses`. Invariant: only grows. Absent
-        /// below [`ClusterVersion::ENDINGS`].
+        /// The peer's revision at which it reported `addresses` or its country. Invariant: only
+        /// grows. Absent below [`ClusterVersion::ENDINGS`].
         20 => moved: Revision,
         /// Absent below [`ClusterVersion::KEY_ROTATION`].
         1420 => keys: OrDefault<PeerKeys>,
         /// While the peer is suspected, no report to it has a later revision than the suspicion.
         /// Absent below [`ClusterVersion::COPIES`].
         1911 => is_revision_pinned: bool,
+        /// The country that it reports, if that is not `country`. A job has to allow both until an
+        /// administrator accepts it. Absent below [`ClusterVersion::V35`], like the next field.
+        2000 => announced_country: Option<Country>,
+        /// Invariant: present only while the peering ends.
+        2001 => departure_close: Option<Box<MonthClose>>,
     }
 
     /// The keys of a peer before and after its current one.
@@ -134,5 +140,12 @@ specs::message! {
         3 => passed_at: Timestamp,
         /// Likewise.
         4 => expires_at: Timestamp,
+    }
+}
+
+impl Peer {
+    /// The countries that a job has to allow in order to go there.
+    pub fn countries(&self) -> impl Iterator<Item = Country> + use<> {
+        [self.country].into_iter().chain(self.announced_country)
     }
 }

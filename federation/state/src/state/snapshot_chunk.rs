@@ -243,6 +243,7 @@ tables! {
     1590 => closes: Plain,
     1730 => endpoint_keys: Plain,
     2020 => folder_syncs: Plain,
+    2050 => listed_sites: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::LoanView;
 use crate::id::{GpuClass, JobId, SiteId};
-use crate::site::{Notice, PeeringStage};
+use crate::site::{LendRules, Notice, PeeringStage};
 use crate::unit::{GpuCount, Millis, Timestamp};
 
 crate::message! {
@@ -23,6 +23,8 @@ crate::message! {
         7 => min_run: Option<Millis>,
         8 => weight: Option<u32>,
         9 => is_dry_run: bool,
+        /// Replaces all rules instead. They may name peers and classes that the site lacks.
+        2000 => all: Option<LendRules>,
     }
 
     /// Recalls the named guests, or all guests of a peer.

@@ -28,6 +28,8 @@ crate::message! {
         140 => budget: Option<BudgetChange>,
         /// Likewise.
         2000 => price: Option<PriceLimit>,
+        /// Its jobs get the default priority of its parent again.
+        2001 => removes_priority_default: bool,
     }
 
     /// The highest price that an account pays for a GPU-hour at a host.

@@ -9,7 +9,17 @@ use crate::id::{ControllerId, Country, Epoch, GpuClass, GrantId, JobId, NodeId, 
 use crate::signals::{ClassForecast, Link, SiteCosts, Weights};
 use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::usage::UsageDispute;
+use crate::wire::join::ListedSite;
 use crate::wire::peer::{ClassCapacity, DialResult, LendingPause};
+
+crate::enumeration! {
+    pub enum CallerKind {
+        1 => Node = "node",
+        2 => Store = "store",
+        3 => Controller = "controller",
+        4 => Site = "site",
+    }
+}
 
 crate::message! {
     /// What an engine may request. None of it is free.
@@ -65,6 +75,12 @@ crate::message! {
         71 => disputes: Vec<UsageDispute>,
         /// Only for a peer: what this site could use there.
         2000 => offers: Vec<crate::wire::peer::LendOffer>,
+        /// Only for a peer: its new country, until an administrator accepts it.
+        2001 => announced_country: Option<Country>,
+        /// Only for the own site: no operator has named its country.
+        2002 => is_country_assumed: bool,
+        /// It is known to be below `ClusterVersion::V35`.
+        2003 => is_older: bool,
     }
 
     /// Why one direction of the link to a peer did not work.
@@ -78,6 +94,8 @@ crate::message! {
         4 => is_over: bool,
         /// The controller that saw it.
         5 => controller: ControllerId,
+        /// The peer answers, and does not trust this site.
+        2000 => is_refusal: bool,
     }
 
     /// Measures the link to a peer in both directions.
@@ -112,9 +130,42 @@ crate::message! {
         13 => unfinished: bool,
     }
 
+    #[derive(Default)]
     pub struct SiteViews {
         1 => revision: Revision,
         2 => sites: Vec<SiteView>,
+        /// Only for a user that sees all accounts, like the next two fields.
+        2000 => awaited: Vec<AwaitedSite>,
+        2001 => former_peers: Vec<SiteId>,
+        2002 => unknown_callers: Vec<UnknownCaller>,
+    }
+
+    /// A site of the members file that is not a peer yet.
+    pub struct AwaitedSite {
+        1 => listed: ListedSite,
+        /// Why the last try has failed; empty until the first has ended.
+        2 => obstacle: String,
+        /// A key or a country differs from a file, so waiting does not help.
+        3 => is_mismatch: bool,
+    }
+
+    /// A machine or a site that has called recently, and that the site does not have.
+    #[derive(PartialOrd, Ord)]
+    pub struct UnknownCaller {
+        1 => kind: CallerKind,
+        /// The name of a site is unverified.
+        2 => name: String,
+    }
+
+    /// Replaces the list of the sites that may become peers without a token.
+    pub struct ListedSites {
+        1 => sites: Vec<ListedSite>,
+    }
+
+    /// Accepts the country that a peer has announced.
+    pub struct AcceptPeerCountry {
+        1 => peer: SiteId,
+        2 => country: Country,
     }
 
     pub struct SiteInvite {

@@ -71,6 +71,8 @@ crate::message! {
         /// On the first page: the peers whose batches of the period a restore may have lost. Each
         /// also counts in `missing`, for clients of earlier releases.
         340 => awaited_peers: Vec<SiteId>,
+        /// Those of them whose peering has ended, so that nothing is fetched.
+        2000 => departed_peers: Vec<SiteId>,
     }
 
     pub struct StatementQuery {
@@ -94,6 +96,8 @@ crate::message! {
         1590 => closes: Vec<MonthClose>,
         /// On the first page: why the month is not closed with the current peer.
         1591 => open_reason: Option<String>,
+        /// As in [`UsagePage`].
+        2000 => departed_peers: Vec<SiteId>,
     }
 
     pub struct SiteCertificates {

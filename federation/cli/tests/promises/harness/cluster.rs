@@ -259,7 +259,7 @@ impl SitePlan {
 
     /// The flags of `federation init`. A flag in `extra` replaces the harness's default.
     fn init_flags(&self) -> Vec<&'static str> {
-        let mut flags = vec!["--trust=declared"];
+        let mut flags = vec!["--trust=declared", "--country=DE"];
         if !self.isolates {
             flags.extend(["--run-as=agent", "--guests=any"]);
         }

@@ -180,7 +180,7 @@ fn has_own_nodes(state: &State, indexes: &mut Indexes, spec: &JobSpec) -> bool {
 fn could_host(state: &State, sites: &Sites<'_>, request: Request<'_>, peer: &Peer) -> bool {
     let spec = &*request.pending.spec;
     fits::may_leave(state, spec)
-        && fits::may_go(state, spec, &peer.site, peer.country)
+        && fits::may_go_to(state, spec, peer)
         && credentials::unshared(state, request.job, spec, &peer.site).is_none()
         && sites.status(&peer.site).filter(|status| status.at != Instant(0)).is_none_or(|status| {
             let mut classes = status.capacity.iter();

@@ -54,9 +54,7 @@ impl Leader {
         specs.dedup_by(|one, other| one.placement == other.placement && one.files == other.files);
         for spec in specs {
             for peer in state.peers.values() {
-                if !fits::may_leave(state, spec)
-                    || !fits::may_go(state, spec, &peer.site, peer.country)
-                {
+                if !fits::may_leave(state, spec) || !fits::may_go_to(state, spec, peer) {
                     continue;
                 }
                 let folders = data_folders(spec).filter(|folder| {

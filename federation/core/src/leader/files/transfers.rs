@@ -281,8 +281,7 @@ impl Copies<'_> {
     /// This is the sender's check of the job's policy.
     fn add<'a>(&mut self, job: &Job, folders: impl Iterator<Item = &'a Folder>, peer: &SiteId) {
         let state = self.state;
-        let country = state.peers.get(peer).map(|peer| peer.country);
-        if country.is_none_or(|country| !fits::may_go(state, &job.spec(), peer, country)) {
+        if state.peers.get(peer).is_none_or(|peer| !fits::may_go_to(state, &job.spec(), peer)) {
             return;
         }
         let locations = self.leader.scheduler.file_locations();

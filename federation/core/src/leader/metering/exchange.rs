@@ -135,6 +135,10 @@ impl UsageExchange {
         commands
     }
 
+    pub(crate) fn awaits_departure_close(&self, state: &State, peer: &SiteId) -> bool {
+        closes::awaits_departure_close(state, peer, self.closing.as_deref())
+    }
+
     pub(crate) fn seen_running(&self, attempt: &BilledAttempt) -> Option<Timestamp> {
         self.seen_running.get(&(attempt.job, attempt.epoch)).copied()
     }

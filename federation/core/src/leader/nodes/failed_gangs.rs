@@ -149,6 +149,7 @@ fn is_evicted_gang(lease: &Lease) -> bool {
             | StopReason::Preempted
             | StopReason::Drained
             | StopReason::Reserved
+            | StopReason::Residency
             | StopReason::Left
             | StopReason::Recalled
             | StopReason::Stalled

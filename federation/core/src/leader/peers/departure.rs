@@ -3,7 +3,8 @@
 //! 1. A side that hears `leaving` begins to leave too. Both drain.
 //! 2. A side without loans, guests and pending output, files or usage records reports `drained`.
 //! 3. A side that is drained and hears `drained` records `agreed`.
-//! 4. A side that has agreed and hears `agreed` removes the peer, after its own reports have had
+//! 4. Both close their last month, if both can.
+//! 5. A side that has agreed and hears `agreed` removes the peer, after its own reports have had
 //!    time to say the same. It also does so after [`AGREED_MAX`], because the peer may be gone.
 //!
 //! A peer of an earlier release reports no stage. It is removed once this side is drained.
@@ -34,6 +35,8 @@ const AGREED_MAX: Millis = Millis(600_000);
 pub(super) struct DepartureTimers {
     drained_since: Option<Instant>,
     agreed_since: Option<Instant>,
+    /// When one of the sites last lacked the close of their last month.
+    month_open_at: Option<Instant>,
 }
 
 /// The command with which this side follows a peer that leaves.
@@ -52,6 +55,10 @@ impl DepartureTimers {
             stage = PeeringStage::Drained;
         }
         (state.version >= SINCE).then_some(stage)
+    }
+
+    pub(super) fn note_open_month(&mut self, now: Instant) {
+        self.month_open_at = Some(now);
     }
 
     /// The next step of the departure, if one is due.
@@ -86,7 +93,8 @@ impl DepartureTimers {
             PeeringStage::Forced => now.since(*self.agreed_since.get_or_insert(now)) >= AGREED_MIN,
             PeeringStage::Agreed => {
                 let agreed_for = now.since(*self.agreed_since.get_or_insert(now));
-                agreed_for >= AGREED_MAX || (peer_stage == Some(stage) && agreed_for >= AGREED_MIN)
+                let settled_for = self.month_open_at.map_or(agreed_for, |at| now.since(at));
+                agreed_for >= AGREED_MAX || (peer_stage == Some(stage) && settled_for >= AGREED_MIN)
             }
             PeeringStage::Active
             | PeeringStage::Paused

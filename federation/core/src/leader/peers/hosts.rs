@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use federation_state::apply::address;
+use federation_state::apply::peering::countries;
 use federation_state::command::{ClearPeerSuspicion, Command, RecordPeer, RecordProofs};
 use federation_state::rules::{data_sets, peer_proofs, sessions};
 use federation_state::state::{JobPhase, Peer, State};
@@ -66,7 +67,8 @@ impl TrackedHost {
         self.supports_limits = report.supports_limits;
         self.lacks_signals = !report.supports_signals;
 
-        let mut commands = Vec::new();
+        // The country precedes the ends of the guests that the host has stopped because of it.
+        let mut commands = Vec::from_iter(countries::news(state, peer, report));
         let mut guests = guest_updates(state, report);
         guests.extend(forgotten_guests(state, report, clock.at));
         let grants = storable_grants(state, &report.grants);
@@ -206,6 +208,7 @@ fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
         lending_pauses: report.lending_pauses.iter().take(report.capacity.len()).cloned().collect(),
         outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
         runs_images: report.runs_images,
+        is_older: !report.follows_countries,
         records_aliases: report.usage.as_ref().is_some_and(|usage| usage.closing.is_some()),
         session_obstacle: sessions::obstacle_at(&report.host, report.allows_sessions),
         has_store: report.files.iter().flat_map(|it| &it.stores).any(|it| !it.is_read_only),

@@ -87,6 +87,7 @@ pub(super) fn report(
         grants: grants.map(|grant| grant_report(state, grant, at)).collect(),
         capacity,
         country: site.country,
+        follows_countries: state.version >= ClusterVersion::V35,
         signals: None,
         data: data_sets::public_names(state),
         private_data: data_sets::private_digests(state),

@@ -287,10 +287,9 @@ impl JobPrefetch {
     fn is_needed(&self, now: Instant, state: &State, id: JobId) -> bool {
         let is_allowed = match &self.target.peer {
             None => fits::may_be_here(state, &self.spec),
-            Some(site) => state
-                .peers
-                .get(site)
-                .is_some_and(|peer| fits::may_go(state, &self.spec, site, peer.country)),
+            Some(site) => {
+                state.peers.get(site).is_some_and(|peer| fits::may_go_to(state, &self.spec, peer))
+            }
         };
         is_allowed
             && now.since(self.progress_at) < WAIT_MAX

@@ -102,9 +102,10 @@ impl ShapeSearch<'_> {
     fn at_peers(&self, spec: &JobSpec) -> Vec<ShapeOption> {
         let state = self.state;
         let mut options = Vec::new();
-        let allowed = state.peers.values().filter(|peer| {
-            spec.placement.spill && fits::may_go(state, spec, &peer.site, peer.country)
-        });
+        let allowed = state
+            .peers
+            .values()
+            .filter(|peer| spec.placement.spill && fits::may_go_to(state, spec, peer));
         for status in allowed.filter_map(|peer| self.sites.status(&peer.site)) {
             for class in &status.capacity {
                 let gpus = class.node_gpus_max.0;

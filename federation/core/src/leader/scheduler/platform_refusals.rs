@@ -59,6 +59,6 @@ fn has_place(state: &State, spec: &JobSpec, sites: &Sites<'_>, indexes: &mut Ind
 fn may_host(state: &State, spec: &JobSpec, sites: &Sites<'_>, peer: &Peer) -> bool {
     let status = sites.status(&peer.site).filter(|status| !status.capacity.is_empty());
     fits::may_leave(state, spec)
-        && fits::may_go(state, spec, &peer.site, peer.country)
+        && fits::may_go_to(state, spec, peer)
         && status.is_none_or(|it| it.capacity.iter().any(|class| could_hold(class, spec)))
 }

@@ -71,7 +71,16 @@ pub(super) fn forbids_peer(state: &State, spec: &JobSpec, peer: &Peer) -> Option
     if !fits::may_leave(state, spec) {
         return Some(unsupported_by_loans(state, spec));
     }
-    forbids_site(state, spec, &peer.site, peer.country)
+    let site = &peer.site;
+    let Some(announced) = peer.announced_country else {
+        return forbids_site(state, spec, site, peer.country);
+    };
+    if let Some(reason) = forbids_site(state, spec, site, announced) {
+        return Some(reason);
+    }
+    forbids_site(state, spec, site, peer.country)?;
+    let constraint = format!("counts as in {} until its new country is accepted", peer.country);
+    Some(Reason::new(constraint, format!("federation site accept {site} --country {announced}")))
 }
 
 /// The job's requirement that this site's loans cannot carry.

@@ -235,6 +235,7 @@ impl AuditAttributes {
     fn of_peer(&mut self, state: &State, id: &SiteId) -> Option<()> {
         let peer = state.peers.get(id)?;
         self.set("country", peer.country);
+        self.set_some("announced_country", peer.announced_country);
         self.set_list("addresses", &peer.addresses);
         self.set_some("former_keys", Some(peer.keys.former.len()).filter(|count| *count > 0));
         if let Some(peering) = state.peerings.get(id) {
@@ -394,6 +395,11 @@ impl AuditAttributes {
     fn of_site(&mut self, state: &State) -> Option<()> {
         let site = state.site.as_ref()?;
         self.set("version", state.version.0);
+        self.set("country", site.country);
+        for (name, listed) in state.listed_sites.iter() {
+            let value = format!("{} sha256:{}", listed.country, hex::encode(&listed.key_hash.0));
+            self.set(&format!("listed.{name}"), value);
+        }
         self.set("revocations", state.revocations.len());
         self.set_some("recovery", state.recovering);
         self.set("node_lease_ms", site.terms.node_lease);

@@ -14,6 +14,14 @@ pub(crate) fn store(state: &mut State, fx: &mut Effects, command: &CloseMonths) 
         return Reply::NoOp("the months are closed, or have further records");
     }
     let CloseMonths { peer, close, .. } = command;
+    if close.departed_at.is_some() {
+        // The months stay open in the settlement, in case the peer joins again.
+        if let Some(record) = state.agreed.peers.get_mut(peer) {
+            record.departure_close = Some(close.clone().into());
+        }
+        fx.insert(Effect::SyncPeer(peer.clone()));
+        return Reply::Done;
+    }
     let mut settlement = state.agreed.settlements.take(peer).unwrap_or_default();
     settlement.closed_until = close.months.end;
     settlement.unclosed.retain(|it| it.month >= close.months.end);

@@ -187,9 +187,12 @@ pub(crate) fn finalize(state: &mut State, fx: &mut Effects) {
     }
 }
 
-/// A former peer signs nothing. Reports stop waiting for its batches; statements do not.
+/// A former peer signs nothing. Reports and statements keep saying that they lack its batches;
+/// below `ClusterVersion::V35` only statements do.
 pub(super) fn handle_departure(state: &mut State, fx: &mut Effects, peer: &SiteId) {
-    if let Some(gap) = state.agreed.batch_gaps.get_mut(peer) {
+    if state.version < ClusterVersion::V35
+        && let Some(gap) = state.agreed.batch_gaps.get_mut(peer)
+    {
         gap.until = Timestamp(0);
     }
     for (id, restored) in state.restored_meters.clone().iter() {

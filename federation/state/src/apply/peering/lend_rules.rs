@@ -1,4 +1,4 @@
-//! Changes one lend rule, and takes back what is lent beyond the new limits.
+//! Changes lend rules, and takes back what is lent beyond the new limits.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -6,13 +6,16 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{GpuClass, LeaseId, NodeId, SiteId};
-use specs::site::LendRule;
+use specs::site::{LendRule, SiteSpec};
 use specs::unit::{GpuCount, Timestamp};
+use specs::wire::agent::Checkpoint;
 
 use super::{recall, reclaim};
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::terms;
-use crate::command::{GrantPart, ReclaimGpus, Reply, SetDefaultNotice, SetLendRule};
+use crate::command::{
+    GrantPart, ReclaimGpus, ReplaceLendRules, Reply, SetDefaultNotice, SetLendRule,
+};
 use crate::rules::lend::{count, counts_against, rule_for};
 use crate::rules::recall::{
     SINCE, class_of, is_recallable, is_shrinking, kept_without, lost_work, protected_until,
@@ -55,13 +58,42 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetLendRule) ->
         return Reply::Refused(fault);
     }
     site.lend.extend(command.rule.clone());
+    store(state, fx, site, &command.checkpoints, command.at)
+}
+
+/// A rule may name a site that is not a peer yet, so that a ban precedes the join.
+pub(crate) fn replace(state: &mut State, fx: &mut Effects, command: &ReplaceLendRules) -> Reply {
+    let Some(site) = state.site.as_deref() else { return Reply::NoOp("the site is not founded") };
+    let mut terms = command.rules.iter().filter_map(|rule| rule.terms);
+    if let Err(why) = terms.try_for_each(|terms| terms.check()) {
+        return Reply::Refused(Fault::new(FaultCode::InvalidArgument, why));
+    }
+    if command.rules.len() > RULES_MAX {
+        return Reply::Refused(too_many_rules());
+    }
+    let site = SiteSpec { lend: command.rules.clone(), ..site.clone() };
+    store(state, fx, site, &command.checkpoints, command.at)
+}
+
+fn too_many_rules() -> Fault {
+    Fault::new(FaultCode::Conflict, format!("a site has at most {RULES_MAX} rules"))
+}
+
+/// Stores the rules, the most specific first.
+fn store(
+    state: &mut State,
+    fx: &mut Effects,
+    mut site: SiteSpec,
+    checkpoints: &[Checkpoint],
+    at: Timestamp,
+) -> Reply {
     site.lend.sort_by_key(|rule| {
         let classes = rule.class.as_ref().map(|class| class.covered(state.version).len());
         (rule.to.is_none(), classes.unwrap_or(usize::MAX))
     });
     state.agreed.site = Some(site.into());
     terms::recall(state, fx);
-    enforce(state, fx, command);
+    enforce(state, fx, checkpoints, at);
     for peer in state.peers.keys() {
         fx.insert(Effect::SyncPeer(peer.clone()));
     }
@@ -85,16 +117,13 @@ fn check(state: &State, command: &SetLendRule, existed: bool, others: usize) -> 
         terms.check().map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
     }
     if others >= RULES_MAX {
-        return Err(Fault::new(
-            FaultCode::Conflict,
-            format!("a site has at most {RULES_MAX} rules"),
-        ));
+        return Err(too_many_rules());
     }
     Ok(())
 }
 
 /// Guests that earlier rules have marked, and that still run, are chosen anew.
-fn enforce(state: &mut State, fx: &mut Effects, command: &SetLendRule) {
+fn enforce(state: &mut State, fx: &mut Effects, checkpoints: &[Checkpoint], at: Timestamp) {
     let pending = state
         .recalls
         .iter()
@@ -104,14 +133,14 @@ fn enforce(state: &mut State, fx: &mut Effects, command: &SetLendRule) {
     }
     let mut idle = Vec::new();
     let mut guests: BTreeMap<LeaseId, Vec<NodeId>> = BTreeMap::new();
-    for user in beyond_limits(state, command) {
+    for user in beyond_limits(state, checkpoints, at) {
         match user {
             LentTo::Nobody(part) => idle.push(part),
             LentTo::Guest { lease, nodes } => guests.entry(lease).or_default().extend(nodes),
         }
     }
     for (id, nodes) in guests {
-        recall_guest(state, fx, id, &nodes, command.at);
+        recall_guest(state, fx, id, &nodes, at);
     }
     reclaim::reclaim(state, fx, &ReclaimGpus { parts: idle });
 }
@@ -126,8 +155,8 @@ fn recall_guest(state: &mut State, fx: &mut Effects, id: LeaseId, nodes: &[NodeI
     recall::mark(state, fx, id, marked);
 }
 
-fn beyond_limits(state: &State, command: &SetLendRule) -> Vec<LentTo> {
-    let mut lent = all_lent(state, command);
+fn beyond_limits(state: &State, checkpoints: &[Checkpoint], at: Timestamp) -> Vec<LentTo> {
+    let mut lent = all_lent(state, checkpoints, at);
     for gpus in &mut lent {
         gpus.is_taken = rule_for(state, gpus.home, gpus.class).is_none();
     }
@@ -145,7 +174,7 @@ fn beyond_limits(state: &State, command: &SetLendRule) -> Vec<LentTo> {
 
 /// All that is lent and not about to return: idle GPUs first, then guests by the end of their
 /// protection and by the work that they would lose. Shrinking a guest precedes stopping one.
-fn all_lent<'a>(state: &'a State, command: &SetLendRule) -> Vec<LentGpus<'a>> {
+fn all_lent<'a>(state: &'a State, checkpoints: &[Checkpoint], at: Timestamp) -> Vec<LentGpus<'a>> {
     let mut lent = Vec::new();
     for part in reclaim::idle(state, |_, _, _| true).parts {
         let Some(grant) = state.grants.get(&part.grant) else { continue };
@@ -160,8 +189,7 @@ fn all_lent<'a>(state: &'a State, command: &SetLendRule) -> Vec<LentGpus<'a>> {
             });
         }
     }
-    let at = command.at;
-    let saved: BTreeMap<_, _> = command.checkpoints.iter().map(|it| (it.lease, it.at)).collect();
+    let saved: BTreeMap<_, _> = checkpoints.iter().map(|it| (it.lease, it.at)).collect();
     let mut shares = Vec::new();
     for lease in state.guest_leases() {
         let stops_at = protected_until(lease).map_or(Timestamp(u64::MAX), |until| until.max(at));

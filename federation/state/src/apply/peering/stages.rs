@@ -117,20 +117,35 @@ pub(crate) fn withdraw_jobs(state: &mut State, fx: &mut Effects, command: &Withd
         return Reply::NoOp("no job has to leave the peer");
     }
     for id in jobs {
-        let job = state.agreed.jobs.get_mut(&id);
-        if let Some(attempt) = job.and_then(|job| job.attempts.last_mut()) {
-            attempt.is_recalled = true;
-        }
-        job::stop_current(state, fx, id, StopReason::Drained);
+        withdraw(state, fx, id, StopReason::Drained);
     }
     Reply::Done
 }
 
-/// Records the drain as the cause of a withdrawn attempt's end. The host saw an ordinary stop.
+/// Stops a job at its host, without the loss of a retry.
+pub(super) fn withdraw(state: &mut State, fx: &mut Effects, id: JobId, reason: StopReason) {
+    let job = state.agreed.jobs.get_mut(&id);
+    if let Some(attempt) = job.and_then(|job| job.attempts.last_mut()) {
+        attempt.is_recalled = true;
+    }
+    job::stop_current(state, fx, id, reason);
+}
+
+/// Records why an attempt was withdrawn as the cause of its end. The host saw an ordinary stop.
 pub(super) fn name_cause(attempt: &Attempt, stop: Option<StopReason>, outcome: &mut Outcome) {
-    if stop == Some(StopReason::Drained) && recall::is_stopped(outcome) {
+    let host = &attempt.host;
+    let detail = if stop == Some(StopReason::Drained) {
+        format!("the deadline for draining {host} has passed")
+    } else if stop == Some(StopReason::Residency) {
+        format!("{host} is in a country that its data residency forbids")
+    } else {
+        return;
+    };
+    // A host refuses a loan that was drawn before the home heard of its country.
+    let is_refused = stop == Some(StopReason::Residency) && outcome.ending == Ending::Refused;
+    if recall::is_stopped(outcome) || is_refused {
         outcome.cause_number = Cause::Evicted.number();
-        outcome.detail = format!("the deadline for draining {} has passed", attempt.host);
+        outcome.detail = detail;
     }
 }
 
@@ -160,9 +175,9 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemovePeer) 
         state.agreed.held.remove(&BorrowedGrantKey { host: peer.clone(), grant });
     }
     remove_settings(state, peer);
-    let Peer { site, ca, seen, obeyed, moved, keys, .. } = record;
+    let Peer { site, ca, seen, obeyed, moved, keys, departure_close, .. } = record;
     let former = &mut state.agreed.former_peers;
-    former.push(FormerPeer { site, ca, seen, obeyed, moved, keys });
+    former.push(FormerPeer { site, ca, seen, obeyed, moved, keys, departure_close });
     let oldest = (former.len() > FORMER_PEERS_MAX).then(|| former.remove(0).site);
     state.agreed.peers.remove(peer);
     if let Some(site) = oldest.filter(|site| !state.peers.contains(site)) {
@@ -242,6 +257,9 @@ pub(crate) fn handle_rejoin(state: &mut State, fx: &mut Effects, peer: &SiteId) 
     if before.stage >= PeeringStage::Leaving {
         let peering = Peering { stage: PeeringStage::Active, deadline: None, ..before };
         state.agreed.peerings.insert(peer.clone(), peering);
+        if let Some(record) = state.agreed.peers.get_mut(peer) {
+            record.departure_close = None;
+        }
         fx.insert(Effect::SyncPeer(peer.clone()));
     }
 }

@@ -114,8 +114,14 @@ pub fn check_hosted_copies(state: &State, host: &SiteId, copies: &HostedCopies) 
     let purged = copies.accounts.iter().filter(|hosted| {
         state.identities.get(&hosted.account).is_none_or(|it| it.generation != hosted.generation)
     });
+    let mut folders = obsolete_at(state, &copies.folders, host, peer.country);
+    if let Some(announced) = peer.announced_country {
+        folders.extend(obsolete_at(state, &copies.folders, host, announced));
+        folders.sort();
+        folders.dedup();
+    }
     ObsoleteCopies {
-        folders: obsolete_at(state, &copies.folders, host, peer.country),
+        folders,
         pool_uids: purged.map(|hosted| hosted.pool_uid).collect(),
         ..ObsoleteCopies::default()
     }

@@ -5,6 +5,7 @@
 //! ```
 //!
 //! Only the last two steps enter a log, so a clock that was ahead at one site leaves no trace.
+//! When both sites have agreed to end their peering, the same steps close the running month.
 
 use alloc::format;
 use alloc::string::String;
@@ -12,6 +13,7 @@ use alloc::vec::Vec;
 
 use specs::codec::Blob;
 use specs::id::{LeaseId, SiteId};
+use specs::site::PeeringStage;
 use specs::unit::Timestamp;
 use specs::usage::{ClosingReport, LastBatch, MonthClose, TimeSpan};
 use specs::version::ClusterVersion;
@@ -37,6 +39,35 @@ pub fn closes_of(state: &State, peer: &SiteId, at: Timestamp) -> Vec<MonthClose>
     all.filter(|close| close.months.contains(at)).cloned().collect()
 }
 
+/// The closes of departures that cover that time: one for each site that has had the peer's name.
+#[must_use]
+pub fn departure_closes_of(state: &State, peer: &SiteId, at: Timestamp) -> Vec<MonthClose> {
+    let former = state.former_peers.iter().filter(|it| it.site == *peer);
+    let all =
+        former.filter_map(|it| it.departure_close.as_deref()).chain(departure_close(state, peer));
+    all.filter(|close| close.months.contains(at)).cloned().collect()
+}
+
+fn departure_close<'a>(state: &'a State, peer: &SiteId) -> Option<&'a MonthClose> {
+    state.peers.get(peer)?.departure_close.as_deref()
+}
+
+/// True if both sites are drained, and this one has no further record for the peer.
+fn is_departing(state: &State, peer: &SiteId) -> bool {
+    state.version >= ClusterVersion::V35
+        && state.peering(peer).stage == PeeringStage::Agreed
+        && !is_restoring(state, peer)
+        && outbox_for(state, peer).next().is_none()
+        && open_meters(state, peer).next().is_none()
+}
+
+/// True while both sites can close their last month, and one of them lacks that close.
+pub fn awaits_departure_close(state: &State, peer: &SiteId, heard: Option<&ClosingReport>) -> bool {
+    let Some(heard) = heard.filter(|it| it.is_departing) else { return false };
+    is_departing(state, peer)
+        && !(heard.has_departure_close && departure_close(state, peer).is_some())
+}
+
 /// The next report to the peer. `heard` is the peer's last one.
 pub fn report(
     state: &State,
@@ -45,11 +76,19 @@ pub fn report(
     at: Timestamp,
 ) -> Option<ClosingReport> {
     let own = state.own().filter(|_| state.version >= ClusterVersion::BILLING)?;
-    let mut report =
-        ClosingReport { closed_until: closed_until(state, peer), ..ClosingReport::default() };
+    let mut report = ClosingReport {
+        closed_until: closed_until(state, peer),
+        is_departing: is_departing(state, peer),
+        has_departure_close: departure_close(state, peer).is_some(),
+        ..ClosingReport::default()
+    };
     let Some(heard) = heard else { return Some(report) };
     if heard.closed_until < report.closed_until {
         report.signed = closes_of(state, peer, heard.closed_until).pop();
+    } else if let Some(close) = departure_close(state, peer) {
+        report.signed = (!heard.has_departure_close).then(|| close.clone());
+    } else if peer < own && report.is_departing && heard.is_departing {
+        report.draft = departure_draft(state, peer, at);
     } else if peer < own {
         report.draft = draft(state, peer, closable_until(state, peer, at));
     } else if let Some(theirs) = &heard.draft {
@@ -80,6 +119,13 @@ pub(crate) fn is_acceptable(state: &State, command: &CloseMonths) -> bool {
         && close.second == own.second
         && close.months.start <= own.months.start
         && is_well_formed(close);
+    if let Some(departed_at) = close.departed_at {
+        // The second site chose the time a moment ago.
+        let is_own_draft = countersigned_at.is_none_or(|at| {
+            close.first == *peer && close.months == own.months && is_near(departed_at, at)
+        });
+        return is_next && is_own_draft && may_end_with(state, peer, close);
+    }
     let Some(at) = countersigned_at else { return is_next };
     is_next
         && close.first == *peer
@@ -88,10 +134,29 @@ pub(crate) fn is_acceptable(state: &State, command: &CloseMonths) -> bool {
         && own.last_batches.iter().all(|it| close.last_batches.contains(it))
 }
 
+/// True if the close of a departure leaves out no batch that this site knows.
+fn may_end_with(state: &State, peer: &SiteId, close: &MonthClose) -> bool {
+    let mut unclosed = state.settlements.get(peer).into_iter().flat_map(|it| &it.unclosed);
+    is_departing(state, peer)
+        && departure_close(state, peer).is_none()
+        && close.departed_at.is_some_and(|at| TimeSpan::month_of(at).end == close.months.end)
+        && unclosed.all(|it| close.last_batches.contains(it))
+}
+
+fn is_near(one: Timestamp, other: Timestamp) -> bool {
+    one.since(other).max(other.since(one)) <= CLOCK_SKEW_MAX
+}
+
 /// Why the month is not closed with the peer. None if it is.
 #[must_use]
 pub fn open_reason(state: &State, peer: &SiteId, month: TimeSpan, at: Timestamp) -> Option<String> {
-    if month.end <= closed_until(state, peer) {
+    let former = state.former_peers.iter().rfind(|it| it.site == *peer);
+    let departure = match state.peers.get(peer) {
+        Some(joined) => &joined.departure_close,
+        None => former.map_or(&None, |it| &it.departure_close),
+    };
+    let departure_end = departure.as_ref().map(|close| close.months.end).unwrap_or_default();
+    if month.end <= closed_until(state, peer).max(departure_end) {
         return None;
     }
     let version = ClusterVersion::BILLING;
@@ -132,7 +197,13 @@ fn draft(state: &State, peer: &SiteId, end: Timestamp) -> Option<MonthClose> {
         last_batches: unclosed.filter(|it| months.contains(it.month)).cloned().collect(),
         first_signature: Blob::default(),
         second_signature: Blob::default(),
+        departed_at: None,
     })
+}
+
+fn departure_draft(state: &State, peer: &SiteId, at: Timestamp) -> Option<MonthClose> {
+    let close = draft(state, peer, TimeSpan::month_of(at).end)?;
+    Some(MonthClose { departed_at: Some(at), ..close })
 }
 
 /// Has the batches of both drafts, because only a host knows those from before its peer's upgrade.
@@ -142,14 +213,19 @@ fn proposal(
     theirs: &MonthClose,
     at: Timestamp,
 ) -> Option<MonthClose> {
-    let mut close = draft(state, peer, closable_until(state, peer, at).min(theirs.months.end))?;
+    let mut close = match theirs.departed_at {
+        Some(departed_at) => departure_draft(state, peer, departed_at)?,
+        None => draft(state, peer, closable_until(state, peer, at).min(theirs.months.end))?,
+    };
     let months = close.months;
     close
         .last_batches
         .extend(theirs.last_batches.iter().filter(|it| months.contains(it.month)).cloned());
     close.last_batches.sort();
     close.last_batches.dedup();
-    (theirs.months.start == months.start && is_well_formed(&close)).then_some(close)
+    let is_due =
+        close.departed_at.is_none_or(|it| is_near(it, at) && may_end_with(state, peer, &close));
+    (theirs.months.start == months.start && is_due && is_well_formed(&close)).then_some(close)
 }
 
 /// The signatures cover only the month of each time.

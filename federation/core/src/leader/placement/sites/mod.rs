@@ -70,6 +70,8 @@ pub(crate) struct PeerStatus {
     pub lending_pauses: Vec<LendingPause>,
     pub outlook: Vec<ClassForecast>,
     pub runs_images: bool,
+    /// The host has reported, and is below `ClusterVersion::V35`.
+    pub is_older: bool,
     /// The host can keep names out of its usage records.
     pub records_aliases: bool,
     /// Why the host admits no sessions in its guests.
@@ -339,7 +341,7 @@ impl<'a> Sites<'a> {
         let mut candidates = Vec::new();
         let may_leave = fits::may_leave(self.state, spec);
         for peer in self.state.peers.values().filter(|peer| may_leave && peer.suspicion.is_none()) {
-            if fits::may_go(self.state, spec, &peer.site, peer.country)
+            if fits::may_go_to(self.state, spec, peer)
                 && !self.is_paused(&peer.site)
                 && credentials::unshared(self.state, job, spec, &peer.site).is_none()
             {

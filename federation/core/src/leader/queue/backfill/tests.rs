@@ -69,6 +69,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
         lend: Vec::new(),
         trust: None,
         isolation: None,
+        is_country_stated: false,
     };
     apply(&mut state, &Command::FoundSite(FoundSite { spec: site.into(), address: "a:1".into() }));
     let request = "request-1".parse().unwrap();
