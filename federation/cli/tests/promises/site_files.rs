@@ -29,6 +29,8 @@ fn an_export_makes_a_new_site_the_same_and_a_second_apply_writes_nothing() {
         User::admin(&berlin).run_line(line).success();
     }
     let text = berlin.run(&["export"]).success();
+    let tenant = User::add(&porto, "bob", &["--role=submitter", "--account=bolt"]);
+    tenant.run(&["export"]).refused(4, "forbidden");
     let file = world.file(&text);
     let copy = world.site(bare("copy"));
     assert_eq!(copy.run(&["diff", "-f", &file]).code, 1);

@@ -20,7 +20,7 @@ const READS: &str = "status, job ls --all, job ls --archived, job ls --all --sta
     reservation ls, registry ls, secret ls, \
     store ls, user ls, user whoami, audit ls, node token ls, controller ls, \
     usage report, usage report --by job, usage report --by user, usage report --by peer, \
-    upgrade status, doctor, export, job check --account visio plain.sh";
+    upgrade status, doctor, job check --account visio plain.sh";
 /// The commands that name a job.
 const LOOKUPS: &str = "job show {}, job show {} --env, job state {}, job logs {}, job why {}, job wait {}, \
     job usage {}, job files ls {}, job cp {} copy, job rerun {}, job rerun --resume {}, \
