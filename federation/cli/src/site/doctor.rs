@@ -2,6 +2,7 @@
 
 use federation_client::display::joined;
 use federation_controller::Findings;
+use specs::version::ClusterVersion;
 use specs::wire::client::{CallerKind, SiteView, SiteViews};
 
 use super::country::STATE_ADVICE;
@@ -17,8 +18,12 @@ pub(crate) fn examine(findings: &mut Findings, views: &SiteViews) {
             let advice = "correct the members file, and repeat `federation join --members` with it";
             findings.bad("member", detail, advice);
         } else {
-            let advice = "it joins by itself once both sites have run `federation join --members`";
-            findings.warn("member", detail, advice);
+            let site = &awaited.listed.site;
+            let advice = format!(
+                "{site} joins by itself once it has site version {} and has run `federation join --members`",
+                ClusterVersion::V35
+            );
+            findings.warn("member", detail, &advice);
         }
     }
     check_callers(findings, views);

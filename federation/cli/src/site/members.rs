@@ -71,9 +71,9 @@ pub(super) async fn join(
     let mut after = before.clone();
     if !is_dry_run {
         client.call(rpc::SiteJoinListed, &ListedSites { sites: sites.clone() }).await?;
-        accept_countries(&mut client, &sites, &before).await?;
         after = after_first_round(&mut client).await?;
     }
+    accept_countries(&mut client, &sites, &before, is_dry_run).await?;
     let rows: Vec<MemberRow> = sites.into_iter().map(|it| row(it, &before, &after)).collect();
     let output = app.output(format);
     output.list(&rows, Some(after.revision))?;
@@ -95,6 +95,7 @@ async fn accept_countries(
     client: &mut Client,
     sites: &[ListedSite],
     views: &SiteViews,
+    is_dry_run: bool,
 ) -> Outcome<()> {
     for listed in sites {
         let peer = views.sites.iter().find(|view| view.site == listed.site);
@@ -102,6 +103,13 @@ async fn accept_countries(
             .is_some_and(|it| it.announced_country == Some(listed.country) && has_key(it, listed))
         {
             let request = AcceptPeerCountry { peer: listed.site.clone(), country: listed.country };
+            if is_dry_run {
+                note(&format!(
+                    "the file would accept that {} is in {}",
+                    listed.site, listed.country
+                ));
+                continue;
+            }
             client.call(rpc::SiteAccept, &request).await?;
             note(&format!(
                 "{} is in {} from now on, as the file says",
@@ -154,7 +162,10 @@ fn compare_peer(listed: &ListedSite, peer: &SiteView, is_new: bool) -> (MemberSt
     if !has_key(peer, listed) {
         return (
             MemberState::Refused,
-            format!("the file lists the key {key}, but this peer has {current}"),
+            format!(
+                "the file lists the key {key}, but this peer has {current}; a site that was founded \
+                 again needs `site leave --force` and a token"
+            ),
         );
     }
     if country != listed.country {

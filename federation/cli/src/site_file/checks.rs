@@ -3,6 +3,7 @@
 use federation_client::Client;
 use federation_oidc::Provider;
 use federation_terminal::error::Outcome;
+use serde_json::Value;
 use specs::fault::FaultCode;
 use specs::jobfile::{JobFileError, Path};
 use specs::unit::Millis;
@@ -89,6 +90,13 @@ pub(super) async fn warnings(
         }
     }
     let accounts = desired.accounts.clone().unwrap_or_default();
+    for (removed, _) in entries(&current.file.accounts).filter(|(it, _)| !accounts.contains_key(it))
+    {
+        let mut below = accounts.range(removed..).map(|(account, _)| &account.0);
+        if let Some(kept) = below.find(|account| account.is_within(&removed.0)) {
+            warnings.push(format!("{kept} loses the limits of {}, which is removed", removed.0));
+        }
+    }
     for (account, user) in named_accounts(desired) {
         if !account.line().any(|it| accounts.contains_key(&Written(it))) {
             warnings
@@ -96,4 +104,27 @@ pub(super) async fn warnings(
         }
     }
     Ok(warnings)
+}
+
+/// Refuses two spellings of one key, such as `H100` and `h100`, of which `parsed` has kept one.
+pub(super) fn check_spellings(
+    written: &Value,
+    parsed: &Value,
+    path: &Path,
+) -> Result<(), JobFileError> {
+    let Some((written, parsed)) = written.as_object().zip(parsed.as_object()) else {
+        return Ok(());
+    };
+    if let Some(key) = written.keys().find(|key| !parsed.contains_key(*key))
+        && parsed.len() < written.len()
+    {
+        return Err(JobFileError::new(
+            path.clone().key(key),
+            "is another spelling of a key beside it",
+        ));
+    }
+    for (key, value) in written {
+        check_spellings(value, parsed.get(key).unwrap_or(&Value::Null), &path.clone().key(key))?;
+    }
+    Ok(())
 }

@@ -36,8 +36,8 @@ use federation_terminal::error::{EXIT_INTERRUPTED, Failure, Outcome};
 use federation_terminal::options::{Format, FormatArgs};
 use federation_terminal::output::{self, Output, note};
 use serde_json::{Value, json};
-use specs::jobfile::JobFileError;
-use specs::unit::Timestamp;
+use specs::jobfile::{JobFileError, Path};
+use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{LendRuleRequest, PrincipalView};
 use specs::wire::method::rpc;
@@ -100,8 +100,15 @@ struct CheckedPlan {
 
 pub(crate) async fn export(app: &App, args: &SiteExportArgs) -> Outcome<()> {
     let mut client = app.consistent_client()?;
-    let tree = to_tree(&current::read(&mut client).await?.file);
+    let current = Box::pin(current::read(&mut client)).await?;
+    let tree = to_tree(&current.file);
     client.close().await;
+    let costs = &current.costs;
+    let prices = costs.prices.iter().map(|price| Some(price.signal));
+    let mut figures = prices.chain([costs.energy, costs.pue, costs.carbon, costs.water]).flatten();
+    if figures.any(|figure| figure.expires_after > Millis::ZERO) {
+        note("note: costs that expire are not in the file; see `federation site costs ls`");
+    }
     match args.format {
         SiteFileFormat::Json => output::line(&format!("{tree:#}"), "\n"),
         SiteFileFormat::Yaml => output::line(&yaml_text(&tree), ""),
@@ -155,6 +162,11 @@ pub(crate) async fn apply(app: &App, args: SiteFileArgs) -> Outcome<()> {
 async fn prepare(app: &App, args: &SiteFileArgs) -> Outcome<CheckedPlan> {
     let source = SourceFile::read(&args.file, format::KIND)?;
     let file: SiteFile = source.parse()?;
+    let parsed = to_tree(&file);
+    for (name, section) in source.parse::<serde_json::Map<String, Value>>()? {
+        checks::check_spellings(&section, &parsed[&name], &Path::of(&name))
+            .map_err(|error| source.locate(error))?;
+    }
     let mut client = app.consistent_client()?;
     let current = Box::pin(current::read(&mut client)).await?;
     client.require_version(ClusterVersion::V35, "a site's file").await?;

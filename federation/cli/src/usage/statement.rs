@@ -176,8 +176,8 @@ pub(super) fn check(app: &App, file: &Path, needs_close: bool, output: Output) -
     }
     details.push(("Digest", verified.sha256));
     output::pairs(&details)?;
-    let advice =
-        "the signatures are valid; compare the fingerprints with `federation site show SITE`";
+    let advice = "the signatures are valid; compare the fingerprints with `federation site show SITE`, or for a \
+         former peer with your own site's statement";
     let more =
         if verified.is_closed { "" } else { ", and the digest with that of the other owner" };
     note(&format!("{advice}{more}"));

@@ -55,7 +55,12 @@ fn a_mistake_at_the_end_of_a_file_changes_nothing() {
     let site = world.site(bare("berlin"));
     let before = site.run(&["export"]).success();
     let start = "apiVersion: spillway/v1\nkind: Site\naccounts:\n  acme: {cpus: 4}\n";
-    for end in ["  acme: {}", "  beta: {cpu: 4}", "users: {admin: {role: viewer}}"] {
+    for end in [
+        "  acme: {}",
+        "  beta: {cpu: 4}",
+        "users: {admin: {role: viewer}}",
+        "prices: {models: {H100: 1, h100: 2}}",
+    ] {
         let file = world.file(&format!("{start}{end}\n"));
         let refused = site.run(&["apply", "-f", &file]);
         assert!(refused.code == 2 && refused.err.contains(&format!("{file}:5:")), "{refused:?}");
