@@ -90,6 +90,7 @@ pub use federation_state::rules::sessions::{
     SessionPlace, authorize_session, check_session_user, is_web_gateway, locate_session, may_serve,
     node_rank_of, session_tenant,
 };
+pub use federation_state::rules::shares::inviting_share;
 pub use federation_state::rules::site_size::{is_large_site, long_report_interval};
 pub use federation_state::rules::sso::{
     ID_TOKEN_AGE_MAX, MappedRights, SignInPlan, plan_sign_in, sso_provider, users_of,
@@ -138,7 +139,7 @@ pub use view::client::{
 pub use view::copies::{last_live_copies, mark_single_copies};
 pub use view::credentials::{registry_login_view, registry_login_views, secret_view, secret_views};
 pub use view::endpoint_keys::endpoint_key_views;
-pub use view::endpoints::{endpoint_replicas, endpoint_views, explain_wait};
+pub use view::endpoints::{endpoint_replicas, endpoint_views, explain_wait, port_remark};
 pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::job_cost::{CostPreview, check_hard_budget, cost_preview};
@@ -159,6 +160,7 @@ pub use view::script_admission::{fit_to_site, script_remark};
 pub use view::script_user::{spill_remark, unix_user};
 pub use view::scripts::{matches_script, script_group, script_job};
 pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overview};
+pub use view::storage::storage_items;
 pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_views};
 pub use view::usage::UsageSelection;
 pub use view::user::{principal_view, user_view};

@@ -38,6 +38,7 @@ pub(crate) mod script_user;
 pub(crate) mod scripts;
 pub(crate) mod site_overview;
 mod step_containers;
+pub(crate) mod storage;
 pub(crate) mod stores;
 pub(crate) mod usage;
 pub(crate) mod user;

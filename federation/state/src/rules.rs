@@ -45,6 +45,7 @@ pub mod script_numbers;
 pub mod sessions;
 pub mod setup;
 pub mod shapes;
+pub mod shares;
 pub mod site_size;
 pub mod sso;
 pub mod successors;

@@ -286,6 +286,8 @@ specs::message! {
         2020 => folder_syncs: Table<JobId, scripts::PendingSync>,
         /// The sites of a members file that are not peers yet. Empty below [`ClusterVersion::V35`].
         2050 => listed_sites: Table<SiteId, specs::wire::join::ListedSite>,
+        /// The addresses that a submitter has opened to others. Empty below [`ClusterVersion::V35`].
+        2060 => shares: Table<EndpointLabel, access::EndpointShare>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -295,7 +297,7 @@ specs::message! {
 specs::collections! {
     AgreedState: jobs, requests, nodes, leases, guests, grants, held, peers, tokens, controllers,
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
-    reservation_meters, endpoint_keys, folder_syncs, listed_sites,
+    reservation_meters, endpoint_keys, folder_syncs, listed_sites, shares,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
     batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits, pushed_sets,
     endpoints, open_bucket_tasks, ended_bucket_tasks, former_names, prices, restored_prices, credits,

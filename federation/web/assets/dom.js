@@ -70,3 +70,28 @@ export async function post(url, options, lostHint, send = fetch) {
 export function newKey() {
   return `page-${[...crypto.getRandomValues(new Uint32Array(4))].map((it) => it.toString(16)).join("")}`;
 }
+
+/**
+ * Shows a token or a key, with a button that copies it.
+ * @param {HTMLElement} result
+ * @param {string} token
+ * @param {string} advice
+ */
+export function showSecret(result, token, advice) {
+  const text = create("pre", "command", token);
+  const copy = create("button", "", "Copy");
+  copy.type = "button";
+  copy.addEventListener("click", async () => {
+    getSelection()?.selectAllChildren(text);
+    try {
+      await navigator.clipboard.writeText(token);
+      copy.textContent = "Copied";
+    } catch {
+      // The clipboard needs HTTPS and a permission.
+      copy.textContent = "Selected: press Ctrl+C";
+    }
+  });
+  result.replaceChildren(create("p", "", ...prose(advice)), text, copy);
+  copy.focus();
+  result.scrollIntoView({ block: "nearest" });
+}

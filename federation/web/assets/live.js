@@ -75,6 +75,8 @@ function apply(status, html) {
   if (status === 401) {
     const link = create("a", "", "Sign in again.");
     link.href = `/login?${new URLSearchParams({ next: location.pathname + location.search })}`;
+    // This tab keeps what the user has typed, and continues by itself.
+    link.target = "_blank";
     return showBanner("The session has ended.", link);
   }
   if (!fresh.querySelector("main[data-refresh]")) return showBanner("The server does not answer.");

@@ -24,6 +24,7 @@ const MODULES = new Map([
   ["create-token", "./tokens.js"],
   ["logs", "./logs.js"],
   ["map", "./map.js"],
+  ["previews", "./previews.js"],
   ["set-secret", "./secrets.js"],
   ["start-notebook", "./notebooks.js"],
   ["submit", "./submit.js"],

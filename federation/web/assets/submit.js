@@ -2,12 +2,14 @@
 
 import { create, errorNote, find, newKey, post, prose } from "./dom.js";
 import { changedOptions, fillFields } from "./submit_fields.js";
-import { archiveOf, filesText, scriptText, startFiles } from "./submit_files.js";
+import { archiveOf, contentBytes, filesText, scriptText, startFiles } from "./submit_files.js";
 
 /** @typedef {{site?: string, constraint: string, change: string}} Reason */
 
 /** A submission that is repeated after a lost answer has the same key, and creates no second job. */
 let key = newKey();
+/** The key of the last submission. Its job may exist, and then fail a check. */
+let sentKey = "";
 /** The file name of the script in the form, if it has one. */
 let scriptName = "";
 /** The language and the text of the earlier job. */
@@ -34,6 +36,7 @@ export function start(form) {
     if (!document.execCommand("insertText", false, target.dataset.example)) {
       editor.value = target.dataset.example;
     }
+    if ("app" in target.dataset) find(form, "#expose", HTMLInputElement).value ||= "app";
     key = newKey();
   });
   form.addEventListener("submit", (event) => {
@@ -66,12 +69,13 @@ async function fillFrom(form, editor, job) {
   card.replaceChildren(...notes);
   card.hidden = false;
   find(form, "[data-fields]", HTMLElement).inert = false;
-  const language = form.querySelector("select");
-  if (!language) {
+  const language = form.querySelector("#language");
+  if (!(language instanceof HTMLSelectElement)) {
     editor.value = earlier.job_file;
     return;
   }
   fillFields(form, earlier);
+  find(form, "#app", HTMLDetailsElement).open = earlier.expose !== "";
   setScript(form, editor, earlier.script, earlier.command ?? "");
   earlierProgram = language.value + editor.value;
   if (earlier.command === null) {
@@ -131,14 +135,15 @@ function fileName(language, text) {
 /**
  * @param {HTMLElement} form
  * @param {HTMLTextAreaElement} editor
+ * @param {boolean} isCheck A check names only the size of the files.
  */
-function requestBody(form, editor) {
+function requestBody(form, editor, isCheck) {
   const body = new FormData();
   const options = changedOptions(form);
   options.from_job = form.dataset.from || undefined;
   options.keep_top_folder = !find(form, "#enter", HTMLInputElement).checked;
   options.utc_offset_seconds = -60 * new Date().getTimezoneOffset();
-  const language = form.querySelector("select")?.value;
+  const language = /** @type {HTMLSelectElement | null} */ (form.querySelector("#language"))?.value;
   if (/^\s+#!/.test(editor.value)) editor.value = editor.value.trimStart();
   if (!language || language + editor.value !== earlierProgram) {
     const name = language ? fileName(language, editor.value) : "job";
@@ -146,9 +151,10 @@ function requestBody(form, editor) {
     if (name) body.append("job", new Blob([editor.value]), name);
     else options.command = editor.value;
   }
-  body.append("options", JSON.stringify(options));
   const archive = archiveOf(form);
-  if (archive) body.append("upload", archive, "upload");
+  if (isCheck) options.upload_bytes = archive && contentBytes(form);
+  body.append("options", JSON.stringify(options));
+  if (archive && !isCheck) body.append("upload", archive, "upload");
   return body;
 }
 
@@ -162,7 +168,7 @@ async function send(form, editor, isCheck) {
   /** @type {FormData} */
   let body;
   try {
-    body = requestBody(form, editor);
+    body = requestBody(form, editor, isCheck);
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw error;
     return showError(form, error);
@@ -177,7 +183,11 @@ async function send(form, editor, isCheck) {
     result.append(progress);
     hint += " If a file has changed since you chose it, choose it again.";
   }
-  const answer = await post(`/api/v1/jobs?dry_run=${isCheck}`, {}, hint, (url) => upload(url, body, progress));
+  // A mistake in a field must not appear only after the last byte of a long upload.
+  const needsCheck = body.has("upload") && key !== sentKey;
+  const checked = needsCheck ? await post("/api/v1/jobs?dry_run=true", { body: requestBody(form, editor, true) }, hint) : {};
+  if (!(isCheck || checked.error)) sentKey = key;
+  const answer = checked.error ? checked : await post(`/api/v1/jobs?dry_run=${isCheck}`, {}, hint, (url) => upload(url, body, progress));
   setBusy(form, false);
   if (focused instanceof HTMLElement) focused.focus();
   if (answer.error) {
@@ -254,24 +264,26 @@ function warningLines(texts) {
   return located.map((text) => create("p", "", create("span", "state testing", "warning"), " ", ...prose(text)));
 }
 
-/** @typedef {{gpu_hours: number, eur: number | null}} Cost */
+/** @typedef {{gpu_hours: number, eur: number | null, attempts: number}} Cost */
 
 /** @param {Cost | undefined} cost */
 function costLines(cost) {
   if (!cost) return [];
   const euros = cost.eur === null ? "" : ` and ${cost.eur.toFixed(2)} EUR`;
-  return [create("p", "", `Highest cost: ${Number(cost.gpu_hours.toFixed(2))} GPU-hours${euros}`)];
+  const attempts = cost.attempts > 1 ? `, if it is started ${cost.attempts} times and runs to its limit each time` : "";
+  return [create("p", "", `Highest cost: ${cost.gpu_hours.toFixed(2)} GPU-hours${euros}${attempts}`)];
 }
 
-/** @param {{sites: Reason[], queue: Reason[], warnings: string[], highest_cost?: Cost}} status */
-function checkResult({ sites, queue, warnings, highest_cost: cost }) {
+/** @param {{answer: string | null, sites: Reason[], queue: Reason[], warnings: string[], highest_cost?: Cost}} status */
+function checkResult({ answer, sites, queue, warnings, highest_cost: cost }) {
   const reasons = [...sites, ...queue].map(({ site, constraint, change }) => {
     const text = create("dd", "", create("p", "", ...prose(constraint)));
     if (change) text.append(create("p", "muted", "What would change it: ", ...prose(change)));
     return create("div", "", create("dt", "", site ?? "queue"), text);
   });
   const notes = [...costLines(cost), ...warningLines(warnings)];
-  return [create("h2", "", "The job is valid."), ...notes, create("dl", "why", ...reasons)];
+  const heading = answer ? `${answer.charAt(0).toUpperCase()}${answer.slice(1)}.` : "The job is valid.";
+  return [create("h2", "", ...prose(heading)), ...notes, create("dl", "why", ...reasons)];
 }
 
 /**

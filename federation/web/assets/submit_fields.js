@@ -4,7 +4,15 @@
 /** @param {HTMLElement} form */
 function fields(form) {
   const found = [...form.querySelectorAll("[data-option]")];
-  return found.filter((it) => it instanceof HTMLInputElement || it instanceof HTMLTextAreaElement);
+  return found.filter(
+    (it) => it instanceof HTMLInputElement || it instanceof HTMLTextAreaElement || it instanceof HTMLSelectElement,
+  );
+}
+
+/** @param {HTMLInputElement | HTMLTextAreaElement | HTMLSelectElement} field */
+function textOf(field) {
+  if (field instanceof HTMLInputElement && field.type === "checkbox") return field.checked ? "true" : "";
+  return field.value;
 }
 
 /**
@@ -24,9 +32,10 @@ export function fillFields(form, options) {
     if (kind === "words") field.value = value.map(quoted).join(" ");
     else if (kind === "list") field.value = value.map(quoted).join(", ");
     else if (kind === "variables") field.value = Object.entries(value).map(assignment).join("\n");
+    else if (kind === "switch" && field instanceof HTMLInputElement) field.checked = value;
     else field.value = value;
-    if (kind === "number") field.placeholder = "as before";
-    initial.set(field, field.value);
+    if (kind === "number" && field instanceof HTMLInputElement) field.placeholder = "as before";
+    initial.set(field, textOf(field));
   }
 }
 
@@ -36,7 +45,7 @@ export function changedOptions(form) {
   const options = {};
   for (const field of fields(form)) {
     const before = (initial.get(field) ?? "").trim();
-    const text = field.value.trim();
+    const text = textOf(field).trim();
     if (text === before) continue;
     const key = field.dataset.key ?? field.id;
     const kind = field.dataset.option;
@@ -44,6 +53,7 @@ export function changedOptions(form) {
     else if (kind === "list") options[key] = items(text);
     else if (kind === "variables") options[key] = changedVariables(before, text);
     else if (kind === "number") options[key] = text ? Number(text) : undefined;
+    else if (kind === "switch" || kind === "answer") options[key] = text === "true";
     else options[key] = text;
   }
   return options;

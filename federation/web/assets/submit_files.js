@@ -14,6 +14,11 @@ const SCRIPT_BYTES_MAX = 128 << 10;
 const ARCHIVE = /\.(zip|tar|tgz|tar\.\w+|7z|rar)$/i;
 const encoder = new TextEncoder();
 
+/** @typedef {{path: string, file: File}} ChosenFile */
+
+/** @type {ChosenFile[]} */
+let dropped = [];
+
 /**
  * @param {HTMLElement} form
  * @returns {{files: Map<string, File>, archive?: File, hasGit: boolean}}
@@ -21,21 +26,70 @@ const encoder = new TextEncoder();
 function selection(form) {
   const files = new Map();
   let hasGit = false;
-  for (const file of find(form, "#folder", HTMLInputElement).files ?? []) {
-    const names = file.webkitRelativePath.split("/").slice(1);
-    if (names.includes(".git")) hasGit = true;
-    else files.set(names.join("/") || file.name, file);
+  const chosen = [...(find(form, "#folder", HTMLInputElement).files ?? [])].map((file) => ({
+    path: file.webkitRelativePath.split("/").slice(1).join("/") || file.name,
+    file,
+  }));
+  const single = [...(find(form, "#upload", HTMLInputElement).files ?? [])].map((file) => ({ path: file.name, file }));
+  for (const { path, file } of [...chosen, ...dropped, ...single]) {
+    if (path.split("/").includes(".git")) hasGit = true;
+    // macOS decomposes the umlauts in names, while scripts have them composed.
+    else files.set(path.normalize("NFC"), file);
   }
-  const single = [...(find(form, "#upload", HTMLInputElement).files ?? [])];
-  for (const file of single) files.set(file.name, file);
-  const isArchive = files.size === 1 && ARCHIVE.test(single[0]?.name ?? "");
-  return { files, archive: isArchive ? single[0] : undefined, hasGit };
+  const [only] = files.size === 1 && chosen.length === 0 ? files.values() : [];
+  return { files, archive: ARCHIVE.test(only?.name ?? "") ? only : undefined, hasGit };
+}
+
+/**
+ * The files below an entry that was dropped.
+ * @param {FileSystemEntry} entry
+ * @param {string} path
+ * @returns {Promise<ChosenFile[]>}
+ */
+async function filesBelow(entry, path) {
+  if (entry.isFile) {
+    const file = await new Promise((resolve, reject) => /** @type {FileSystemFileEntry} */ (entry).file(resolve, reject));
+    return [{ path, file }];
+  }
+  const reader = /** @type {FileSystemDirectoryEntry} */ (entry).createReader();
+  const found = [];
+  for (;;) {
+    /** @type {FileSystemEntry[]} */
+    const children = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
+    if (children.length === 0) return found.flat();
+    for (const child of children) found.push(await filesBelow(child, path ? `${path}/${child.name}` : child.name));
+  }
+}
+
+/**
+ * The job starts inside a single folder, as it does in a chosen one.
+ * @param {DataTransfer} transfer
+ * @returns {Promise<ChosenFile[]>}
+ */
+async function droppedFiles(transfer) {
+  const entries = [...transfer.items].map((item) => item.webkitGetAsEntry()).filter((entry) => entry !== null);
+  if (entries.length === 0) return [...transfer.files].map((file) => ({ path: file.name, file }));
+  const isOneFolder = entries.length === 1 && entries[0]?.isDirectory;
+  return (await Promise.all(entries.map((entry) => filesBelow(entry, isOneFolder ? "" : entry.name)))).flat();
 }
 
 /** @param {HTMLElement} form */
 export function startFiles(form) {
   form.addEventListener("change", () => describe(form));
+  // A file that misses the zone would replace the page.
+  for (const type of ["dragover", "drop"]) {
+    document.addEventListener(type, (event) => {
+      if (event instanceof DragEvent && event.dataTransfer?.types.includes("Files")) event.preventDefault();
+    });
+  }
+  find(form, "[data-drop-zone]", HTMLElement).addEventListener("drop", async ({ dataTransfer }) => {
+    if (!dataTransfer) return;
+    dropped = dropped.concat(await droppedFiles(dataTransfer));
+    form.dispatchEvent(new Event("input"));
+    describe(form);
+  });
   find(form, "[data-chosen] button", HTMLButtonElement).addEventListener("click", () => {
+    dropped = [];
     for (const id of ["#folder", "#upload"]) find(form, id, HTMLInputElement).value = "";
     form.dispatchEvent(new Event("input"));
     describe(form);
@@ -57,7 +111,7 @@ function describe(form) {
   if (!archive && [...files.keys()].some((name) => ARCHIVE.test(name))) text += " Archives among them stay packed.";
   find(form, "[data-chosen] span", HTMLElement).textContent = text;
   find(form, "[data-chosen]", HTMLElement).hidden = files.size === 0;
-  find(form, ".choice", HTMLElement).hidden = !/\.zip$/i.test(archive?.name ?? "");
+  find(form, ".choice:has(#enter)", HTMLElement).hidden = !/\.zip$/i.test(archive?.name ?? "");
 }
 
 /**
@@ -68,6 +122,11 @@ export function filesText(count, bytes) {
   const power = Math.min(3, Math.floor(Math.log2(bytes || 1) / 10));
   const size = `${Number((bytes / 1024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB"][power]}`;
   return `${count} ${count === 1 ? "file" : "files"} (${size})`;
+}
+
+/** @param {HTMLElement} form */
+export function contentBytes(form) {
+  return [...selection(form).files.values()].reduce((sum, file) => sum + file.size, 0);
 }
 
 /** @param {HTMLElement} form */

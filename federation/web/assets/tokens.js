@@ -1,6 +1,6 @@
 // The form that creates a token or an endpoint's key, and shows its secret once.
 
-import { create, errorNote, find, post, prose } from "./dom.js";
+import { errorNote, find, post, showSecret } from "./dom.js";
 import { refresh } from "./live.js";
 
 /** @param {HTMLFormElement} form */
@@ -38,27 +38,4 @@ async function send(form, result) {
   const advice = `Copy the ${subject} now: it is not shown again. ${form.dataset.advice}`;
   showSecret(result, created[kind], advice);
   await refresh();
-}
-
-/**
- * @param {HTMLElement} result
- * @param {string} token
- * @param {string} advice
- */
-function showSecret(result, token, advice) {
-  const text = create("pre", "command", token);
-  const copy = create("button", "", "Copy");
-  copy.type = "button";
-  copy.addEventListener("click", async () => {
-    getSelection()?.selectAllChildren(text);
-    try {
-      await navigator.clipboard.writeText(token);
-      copy.textContent = "Copied";
-    } catch {
-      // The clipboard needs HTTPS and a permission.
-      copy.textContent = "Selected: press Ctrl+C";
-    }
-  });
-  result.replaceChildren(create("p", "", ...prose(advice)), text, copy);
-  copy.focus();
 }

@@ -21,6 +21,8 @@ pub(crate) enum Cookie {
     Pass,
     /// Holds the first half of a pass while the browser is at the page.
     Nonce,
+    /// Names the job that has answered the browser at that host.
+    Replica,
 }
 
 /// How browsers reach this server.
@@ -42,6 +44,7 @@ impl BrowserPolicy {
             Cookie::SignIn => "sign-in",
             Cookie::Pass => "pass",
             Cookie::Nonce => "nonce",
+            Cookie::Replica => "replica",
         };
         format!("{prefix}spillway-{purpose}-{}", self.port)
     }

@@ -9,9 +9,7 @@ use specs::jobfile::{self, API_VERSION};
 use crate::api::submit::{CheckDocument, SubmissionDocument};
 use crate::api::submit_options::SubmitOptions;
 use crate::error::ErrorDocument;
-use crate::routes::table::{
-    Parameter, ParameterKind, ROUTES, Route, RouteAnswer, RouteBody, schema,
-};
+use crate::routes::table::{Parameter, ParameterKind, Route, RouteAnswer, RouteBody, schema};
 
 const SCHEMAS: &str = "#/components/schemas/";
 
@@ -29,12 +27,12 @@ const ERRORS: &[(&str, &str)] = &[
     ("507", "A disk or a storage quota is full."),
 ];
 
-pub(crate) fn document() -> Value {
+pub(crate) fn document<'a>(routes: impl Iterator<Item = &'a Route>) -> Value {
     let mut settings = SchemaSettings::draft2020_12().for_serialize();
     settings.definitions_path = SCHEMAS.into();
     let mut generator = settings.into_generator();
     let mut paths = json!({});
-    for route in ROUTES {
+    for route in routes {
         paths[route.path][route.method.as_str().to_lowercase()] = operation(&mut generator, route);
     }
     let error = json_content(schema::<ErrorDocument>(&mut generator).into());
@@ -109,6 +107,8 @@ fn path_parameter(name: &str) -> Value {
         "notebook" => "A notebook's name; usually `notebook`.",
         "secret" => "A secret's name.",
         "token" => "A token's name or id.",
+        "endpoint" => "An exposed name.",
+        "user" => "A user's name.",
         "node" => "A node's name.",
         "index" => "The GPU's index on its node.",
         _ => "A path in the job's outputs or checkpoint.",
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn the_stored_document_is_current() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../specs/schemas/openapi.json");
-        let made = format!("{:#}\n", document());
+        let made = format!("{:#}\n", document(crate::routes::all()));
         if env::var_os("UPDATE").is_some() {
             fs::write(path, &made).unwrap();
         }
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn every_reference_resolves() {
-        let document = document();
+        let document = document(crate::routes::all());
         for rest in document.to_string().split(r##""$ref":"#"##).skip(1) {
             let pointer = rest.split('"').next().unwrap();
             assert!(document.pointer(pointer).is_some(), "{pointer}");

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use federation_client::documents::{self, Listed, insert_age, list_body};
 use federation_client::{Client, ClientError};
 use futures::{StreamExt, stream};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::Value;
 use specs::fault::FaultCode;
 use specs::id::Revision;
@@ -30,6 +32,21 @@ pub(crate) fn json(value: &Value) -> Response {
 pub(crate) fn document(kind: &str, mut body: Value, revision: Option<Revision>) -> Response {
     insert_age(revision, None, &mut body);
     json(&documents::document(kind, body))
+}
+
+/// The answer to a change that leaves nothing to show.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct DoneDocument {
+    /// What the command would print on stderr.
+    warnings: Vec<String>,
+}
+
+pub(crate) fn done() -> Response {
+    done_with(Vec::new())
+}
+
+pub(crate) fn done_with(warnings: Vec<String>) -> Response {
+    document("Done", documents::to_json(DoneDocument { warnings }), None)
 }
 
 pub(crate) fn one<T: Listed>(item: &T, revision: Option<Revision>) -> Response {

@@ -145,7 +145,10 @@ impl WebServer {
             if is_shared { SiteAccess::shared(client) } else { SiteAccess::personal(client) };
         let state = Arc::new(ServerState {
             site,
-            replicas: ReplicaTable::sharing(access.client_cell()),
+            replicas: ReplicaTable::sharing(
+                access.client_cell(),
+                apps_domain.as_ref().map(AppsDomain::address),
+            ),
             access,
             browser,
             apps_domain,

@@ -22,6 +22,10 @@ crate::message! {
         2 => ready: String,
         /// The endpoint belongs to the submitter, so no job of another user has its address.
         3 => is_personal: bool,
+        /// The gateway sends `Host: localhost`, which some servers on loopback require.
+        2000 => wants_local_host: bool,
+        /// The gateway passes the visitor's `Authorization`, in place of the attempt's secret.
+        2001 => has_own_login: bool,
     }
 
     /// The identity of an endpoint. Jobs with the same one are replicas.
@@ -38,7 +42,13 @@ impl ExposeSpec {
     /// An endpoint of the job's account, without a readiness path.
     #[must_use]
     pub fn named(name: ExposedName) -> Self {
-        Self { name, ready: String::new(), is_personal: false }
+        Self {
+            name,
+            ready: String::new(),
+            is_personal: false,
+            wants_local_host: false,
+            has_own_login: false,
+        }
     }
 
     /// The endpoint of a job. None if it is personal and the submitter is no user.

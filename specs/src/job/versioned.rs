@@ -446,6 +446,18 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         reset: |spec| spec.expose = None,
     },
     VersionedField {
+        name: "`spec.expose.localHost` or `ownLogin`",
+        since: ClusterVersion::V35,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.expose.iter().any(|it| it.wants_local_host || it.has_own_login),
+        reset: |spec| {
+            if let Some(expose) = &mut spec.expose {
+                expose.wants_local_host = false;
+                expose.has_own_login = false;
+            }
+        },
+    },
+    VersionedField {
         name: "`spec.outputs: []`",
         since: ClusterVersion::V35,
         kind: FieldKind::Optional,

@@ -23,6 +23,10 @@ pub struct RawExpose {
     pub ready: Option<String>,
     /// True for a notebook, whose address belongs to its submitter.
     pub personal: Option<bool>,
+    /// True to send `Host: localhost`, for a server that refuses other names, such as Jupyter.
+    pub local_host: Option<bool>,
+    /// True to pass a visitor's `Authorization` to an app that has its own login.
+    pub own_login: Option<bool>,
 }
 
 impl RawExpose {
@@ -36,10 +40,27 @@ impl RawExpose {
         }
     }
 
+    /// Applies `--expose-local-host` and `--expose-own-login`.
+    pub fn set_headers(
+        field: &mut Option<Self>,
+        local_host: Option<bool>,
+        own_login: Option<bool>,
+    ) {
+        if local_host == Some(true) || own_login == Some(true) {
+            field.get_or_insert_default();
+        }
+        if let Some(expose) = field {
+            expose.local_host = local_host.or(expose.local_host);
+            expose.own_login = own_login.or(expose.own_login);
+        }
+    }
+
     /// By default, a server accepts recalls, and is started again after a crash.
     pub(super) fn add_to(self, spec: &mut JobSpec, has_class: bool) -> Result<(), JobFileError> {
-        if self.name.is_empty() && self.ready.is_some() {
-            return Err(JobFileError::new(Path::of("spec.expose.ready"), "the job is not exposed")
+        let has_option = self.local_host.or(self.own_login).is_some();
+        if self.name.is_empty() && (self.ready.is_some() || has_option) {
+            let path = if has_option { "spec.expose" } else { "spec.expose.ready" };
+            return Err(JobFileError::new(Path::of(path), "the job is not exposed")
                 .with_hint("name its endpoint with --expose or `spec.expose.name`"));
         }
         if self.name.parse::<u16>().is_ok() {
@@ -53,6 +74,8 @@ impl RawExpose {
             name: named(&Path::of("spec.expose.name"), &self.name)?,
             ready: self.ready.unwrap_or_default(),
             is_personal: self.personal.unwrap_or_default(),
+            wants_local_host: self.local_host.unwrap_or_default(),
+            has_own_login: self.own_login.unwrap_or_default(),
         };
         if !has_class {
             spec.class = JobClass::Service;

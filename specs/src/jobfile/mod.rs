@@ -76,7 +76,7 @@ pub use pod::gang::{RawPodGang, RawPodHost, RawPodRole};
 pub use pod::mpi::RawMpi;
 pub use pod::resources::{RawPodAmounts, RawPodResources};
 pub use pod::{RawPod, RawPodVariable, RawPodVolume};
-pub use quantity::{number_or_text, parse_mib, parse_span, span_or_hint, written_span};
+pub use quantity::{number_or_text, parse_mib, parse_span, span_or_hint, typed_span, written_span};
 pub use raw::{
     OneOrMany, RawArray, RawCheckpoint, RawData, RawGpus, RawHealth, RawInput, RawJobFile,
     RawMetadata, RawPlacement, RawReplicas, RawResources, RawResume, RawRetry, RawRun, RawSpec,

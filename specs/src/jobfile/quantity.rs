@@ -55,6 +55,19 @@ pub fn span_or_hint(text: &str) -> Result<Millis, String> {
     })
 }
 
+/// A span as people type it into a form, such as `90 min` or `1,5h`, in the spelling of job files.
+/// Any other text is unchanged. That includes `1:30`, whose units are unclear.
+#[must_use]
+pub fn typed_span(text: &str) -> String {
+    let has_decimal_comma = text.split_once(',').is_some_and(|(whole, rest)| {
+        let decimals = rest.bytes().take_while(u8::is_ascii_digit).count();
+        whole.bytes().all(|it| it.is_ascii_digit()) && (1..=2).contains(&decimals)
+    });
+    let plain = if has_decimal_comma { text.replacen(',', ".", 1) } else { text.to_string() };
+    let is_unclear = parse_span(text).is_some() || text.contains(':');
+    meant_span(&plain).filter(|_| !is_unclear).map_or_else(|| text.into(), |it| written(it, SPANS))
+}
+
 /// A text that [`parse_span`] reads as this span; empty for zero.
 #[must_use]
 pub fn written_span(span: Millis) -> String {

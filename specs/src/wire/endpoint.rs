@@ -4,12 +4,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::id::{EndpointLabel, Epoch, JobId, SiteId, UserId};
+use crate::id::{AccountId, EndpointLabel, Epoch, ExposedName, JobId, SiteId, UserId};
 use crate::job::expose::EndpointId;
 use crate::unit::Millis;
 
 /// The interval at which a gateway repeats its [`AppsAddress`]. A new leader has none.
 pub const ANNOUNCE_INTERVAL: Millis = Millis(2_000);
+/// Most users with whom an address is shared by name.
+pub const SHARED_USERS_MAX: usize = 100;
 
 crate::enumeration! {
     /// The state of an exposed job that takes no requests. The closest to serving comes first.
@@ -47,6 +49,9 @@ crate::message! {
         4 => ready: String,
         /// It gets no new requests.
         5 => is_stopping: bool,
+        /// As in [`ExposeSpec`](crate::job::expose::ExposeSpec), like the next field.
+        2000 => wants_local_host: bool,
+        2001 => has_own_login: bool,
     }
 
     /// The reason why a job is no replica.
@@ -77,10 +82,54 @@ crate::message! {
         /// The sites of the running jobs.
         5 => sites: Vec<SiteId>,
         6 => newest_job: JobId,
+        2000 => share: Option<ShareView>,
+        /// The user has submitted one of the jobs.
+        2001 => has_own_job: bool,
+    }
+
+    /// Who may open a submitter's jobs at an address in a browser. The default is nobody.
+    #[derive(Default)]
+    pub struct Audience {
+        /// The users of the endpoint's account, and of the accounts above it.
+        1 => has_account: bool,
+        /// Users of the same top-level account.
+        2 => users: Vec<UserId>,
+    }
+
+    pub struct ShareView {
+        1 => submitter: UserId,
+        2 => audience: Audience,
+    }
+
+    /// Replaces the audience of the caller's jobs at an address.
+    pub struct ShareRequest {
+        1 => endpoint: ExposedName,
+        /// None for the caller's default account.
+        2 => account: Option<AccountId>,
+        3 => audience: Audience,
     }
 
     pub struct EndpointViews {
         1 => endpoints: Vec<EndpointView>,
+    }
+}
+
+impl Audience {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !self.has_account && self.users.is_empty()
+    }
+
+    /// Such as `the users of acme, and ben`.
+    #[must_use]
+    pub fn text(&self, account: &AccountId) -> String {
+        let users = self.users.iter().map(UserId::as_str).collect::<Vec<_>>().join(", ");
+        match (self.has_account, users.is_empty()) {
+            (true, true) => format!("the users of {account}"),
+            (true, false) => format!("the users of {account}, and {users}"),
+            (false, true) => "nobody".into(),
+            (false, false) => users,
+        }
     }
 }
 

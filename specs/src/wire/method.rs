@@ -401,6 +401,8 @@ methods! {
         Client Read Reads Leader 4_096 35_000 FIRST;
     675 FilesSnapshot "files.snapshot" (JobSelector -> Empty)
         Client ManageJobs Changes Leader 4_096 10_000 FIRST;
+    2061 StorageList "storage.list" (StorageQuery -> StorageItems)
+        Client Read Reads Leader 4_096 10_000 V35;
     676 FilesRemove "files.remove" (JobSelector -> Empty)
         Client ManageJobs Changes Leader 4_096 10_000 FIRST;
     // Slurm's commands. `wire::script_jobs`.
@@ -441,7 +443,9 @@ methods! {
     1732 EndpointKeyRemove "endpoint-key.remove" (EndpointKeyRemove -> Empty)
         Client ManageJobs Changes Leader 4_096 10_000 ENDPOINTS;
     1733 ExposedSignIn "exposed.sign-in" (EndpointCredential -> Empty)
-        Client ManageJobs Changes Leader 4_096 10_000 ENDPOINTS;
+        Client Read Changes Leader 4_096 10_000 ENDPOINTS;
+    2060 ExposedShare "exposed.share" (ShareRequest -> EndpointView)
+        Client ManageJobs Changes Leader 0x1_0000 10_000 V35;
     1734 ExposedSignOut "exposed.sign-out" (Empty -> Empty)
         Client Read Changes Leader 4_096 10_000 ENDPOINTS;
     1735 ExposedVisitors "exposed.visitors" (VisitorQuery -> EndpointVisitors)

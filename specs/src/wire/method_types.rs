@@ -4,7 +4,9 @@
 use crate::gpu::HealthLimits;
 use crate::site::{SiteSetRequest, SiteSettings};
 use crate::wire::bucket::BucketTaskId;
-use crate::wire::endpoint::{AppsAddress, EndpointQuery, EndpointReplicas, EndpointViews};
+use crate::wire::endpoint::{
+    AppsAddress, EndpointQuery, EndpointReplicas, EndpointView, EndpointViews, ShareRequest,
+};
 use crate::wire::failure::ClearNodeFailures;
 use crate::wire::method::{Method, Rpc, for_each_method, rpc};
 use crate::wire::notebook::{

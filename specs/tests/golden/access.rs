@@ -258,7 +258,12 @@ fn endpoint_keys() -> Vec<Sample> {
     let endpoint =
         EndpointId { account: account(), name: "chat".parse().unwrap(), user: Some(user()) };
     let credential = client::EndpointCredential { label: endpoint.label(), digest: Blob(vec![1]) };
-    let visitor = client::EndpointVisitor { id: credential.id(), user: user(), enters_all: true };
+    let visitor = client::EndpointVisitor {
+        id: credential.id(),
+        user: user(),
+        enters_all: true,
+        is_invited: true,
+    };
     let view = client::EndpointKeyView {
         id: KEY,
         endpoint: endpoint.clone(),

@@ -86,6 +86,8 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("secret set", Method::SecretSet),
     ("secret rm", Method::SecretRemove),
     ("endpoint ls", Method::ExposedList),
+    ("endpoint share", Method::ExposedShare),
+    ("endpoint unshare", Method::ExposedShare),
     ("endpoint key add", Method::EndpointKeyAdd),
     ("endpoint key ls", Method::EndpointKeyList),
     ("endpoint key rm", Method::EndpointKeyRemove),

@@ -125,7 +125,8 @@ controller.add | controller add --dir {n} --listen {address}
 ";
 /// No subcommand has one of these as its purpose, or it would disconnect the other rows' users.
 /// The controller's tests call them.
-const WITHOUT_COMMAND: [&str; 25] = [
+const WITHOUT_COMMAND: [&str; 26] = [
+    "storage.list",
     "exposed.announce",
     "exposed.show",
     "job.serve",
@@ -161,6 +162,9 @@ const OF_BUCKETS: [&str; 3] = ["files.export", "import.show", "import.start"];
 
 /// It also depends on the notebook's user. The suite `notebooks` runs its command.
 const OF_NOTEBOOKS: &str = "notebook.remove";
+
+/// It depends on the job's submitter. The suite `browser` runs its command.
+const OF_SHARES: &str = "exposed.share";
 
 /// Its command succeeds only at a restored site, where the suite `usage` runs it.
 const AFTER_RESTORE: &str = "recovered.remove";
@@ -225,6 +229,7 @@ fn every_method_of_the_manual_has_a_command() {
         listed.flat_map(|it| it.0.split(' ')).chain(WITHOUT_COMMAND).chain(OF_SESSIONS).collect();
     listed.extend(OF_BUCKETS);
     listed.push(AFTER_RESTORE);
+    listed.push(OF_SHARES);
     listed.push(OF_NOTEBOOKS);
     listed.sort_unstable();
     let rows = MANUAL.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use specs::unit::Timestamp;
-use specs::wire::endpoint::EndpointView;
+use specs::wire::endpoint::{EndpointView, ShareView};
 
 use super::{Item, Listed, to_json};
 use crate::display::{joined, texts};
@@ -25,12 +25,26 @@ document! {
         /// The sites of the running jobs.
         sites: Vec<String> = texts(&view.sites),
         newest_job: String = view.newest_job.to_string(),
+        /// Null if only submitters enter it in a browser.
+        shared: Option<ShareDocument> = view.share.as_ref().map(Into::into),
+    }
+}
+
+document! {
+    /// Who may open a submitter's jobs at an address.
+    pub struct ShareDocument(view: &ShareView) {
+        submitter: String = view.submitter.to_string(),
+        /// The users of the endpoint's account, and of the accounts above it.
+        with_account: bool = view.audience.has_account,
+        users: Vec<String> = texts(&view.audience.users),
     }
 }
 
 impl Listed for EndpointView {
     const KIND: &'static str = "ExposedEndpoint";
-    const HEADERS: &'static [&'static str] = &["ENDPOINT", "ACCOUNT", "RUNNING", "SITES", "URL"];
+    const HEADERS: &'static [&'static str] =
+        &["ENDPOINT", "ACCOUNT", "RUNNING", "SITES", "URL", "SHARED WITH"];
+    const WIDE_HEADERS: &'static [&'static str] = &["SHARED WITH"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let owner = self.endpoint.user.as_ref().map(|user| format!(" ({user})"));
@@ -40,6 +54,7 @@ impl Listed for EndpointView {
             Item::of(format!("{}/{}", self.running, self.running.saturating_add(self.pending))),
             Item::maybe(Some(joined(&self.sites)).filter(|sites| !sites.is_empty())),
             Item::maybe(Some(self.url.clone()).filter(|url| !url.is_empty())),
+            Item::maybe(self.share.as_ref().map(|it| it.audience.text(&self.endpoint.account))),
         ]
     }
 

@@ -49,7 +49,13 @@ fn signal(signal: LimitSignal) -> Value {
 
 fn expose(expose: &ExposeSpec) -> Value {
     let personal = expose.is_personal.then_some(true);
-    json!({ "name": expose.name.as_str(), "ready": non_empty(&expose.ready), "personal": personal })
+    json!({
+        "name": expose.name.as_str(),
+        "ready": non_empty(&expose.ready),
+        "personal": personal,
+        "localHost": expose.wants_local_host.then_some(true),
+        "ownLogin": expose.has_own_login.then_some(true),
+    })
 }
 
 fn resume(resume: ResumePolicy) -> Value {

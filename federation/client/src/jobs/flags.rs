@@ -95,6 +95,12 @@ pub struct JobFlags {
     /// With --expose, send requests only while this path succeeds, such as `/health`
     #[arg(long, value_name = "PATH")]
     ready: Option<String>,
+    /// With --expose, send `Host: localhost`, for a server that refuses other names, such as Jupyter
+    #[arg(long)]
+    expose_local_host: bool,
+    /// With --expose, pass a visitor's `Authorization` to an app that has its own login
+    #[arg(long)]
+    expose_own_login: bool,
     /// Time limit, such as `2h` or `1h30m`
     #[arg(long, short = 't', alias = "time-limit", value_parser = parse_time, value_name = "SPAN")]
     time: Option<String>,
@@ -509,6 +515,9 @@ impl JobFlags {
     fn set_command(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
         set(&mut spec.network, self.network.clone());
         RawExpose::set(&mut spec.expose, self.expose.as_deref(), self.ready.as_deref());
+        let [local_host, own_login] =
+            [self.expose_local_host, self.expose_own_login].map(|flag| flag.then_some(true));
+        RawExpose::set_headers(&mut spec.expose, local_host, own_login);
         set(&mut spec.run.starts_on, self.starts_on.clone());
         set(&mut spec.run.setup, self.setup.clone().map(OneOrMany::One));
         set(&mut spec.run.image, self.image.clone());

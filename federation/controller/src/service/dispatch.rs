@@ -120,6 +120,8 @@ pub(super) async fn dispatch(
         JobPortForward(body) => sessions::stores_for(shared, request, body).await,
         JobServe(body) => sessions::stores_for_replica(shared, request, body.job).await,
         ExposedShow(body) => exposed::show(shared, request, body).await,
+        ExposedShare(body) => Box::pin(exposed::share(shared, request, body)).await,
+        StorageList(body) => files::list_storage(shared, request, body).await,
         ExposedList(Empty {}) => exposed::list(shared, request).await,
         ExposedAnnounce(body) => exposed::announce(shared, request, body),
         ScriptList(body) => Box::pin(script_list::list(shared, request, body)).await,

@@ -2,7 +2,7 @@
 
 use federation_core::{
     AddEndpointKey, Command, Job, Principal, RemoveEndpointKey, State, endpoint_key_views,
-    endpoint_visitor, invalid_key,
+    endpoint_visitor, invalid_key, inviting_share,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::KeyId;
@@ -103,7 +103,9 @@ pub(super) async fn sign_in(
     let own = state
         .exposed_jobs(&pass.label)
         .find(|job| principal.owns(job) && principal.sees(&state, job));
-    let Some(endpoint) = own.and_then(Job::exposed) else {
+    let shared_with_user = inviting_share(&state, principal, &pass.label);
+    let own = own.filter(|_| principal.role.includes(UserRole::Submitter)).and_then(Job::exposed);
+    let Some(endpoint) = shared_with_user.map(|share| share.endpoint.clone()).or(own) else {
         audited::note_refusal(
             shared,
             request,
@@ -112,7 +114,7 @@ pub(super) async fn sign_in(
         );
         let message = format!("{} has no job at the address {}", principal.user, pass.label);
         return Err(Fault::new(FaultCode::Forbidden, message)
-            .with_hint("only a job's submitter enters; if your job has ended, start it again"));
+            .with_hint("ask the job's submitter to share it with you; if your own job has ended, start it again"));
     };
     let command = AddEndpointKey {
         creator: creator(request)?,

@@ -1,15 +1,21 @@
-//! Finds the replicas and the addresses of endpoints.
+//! Finds the replicas and the addresses of endpoints, and shares them.
 
 use federation_core::{
-    Job, Principal, endpoint_replicas, endpoint_views, explain_wait, is_web_gateway,
+    Command, Job, Principal, ShareEndpoint, endpoint_replicas, endpoint_views, explain_wait,
+    is_web_gateway,
 };
 use specs::fault::{Fault, FaultCode};
+use specs::job::expose::EndpointId;
+use specs::version::ClusterVersion;
 use specs::wire::client::Empty;
 use specs::wire::endpoint::{
-    AbsenceKind, AppsAddress, EndpointQuery, EndpointReplicas, EndpointViews,
+    AbsenceKind, AppsAddress, EndpointQuery, EndpointReplicas, EndpointView, EndpointViews,
+    ShareRequest,
 };
 use specs::wire::method::Method;
 
+use super::credentials;
+use crate::access::audited;
 use crate::request::ClientRequest;
 use crate::shared::Shared;
 
@@ -39,6 +45,28 @@ pub(crate) async fn list(shared: &Shared, request: &ClientRequest) -> Result<End
     let principal = request.principal()?;
     let address = address_for(shared, principal);
     Ok(EndpointViews { endpoints: endpoint_views(&state, principal, address.as_ref()) })
+}
+
+pub(crate) async fn share(
+    shared: &Shared,
+    request: &ClientRequest,
+    ShareRequest { endpoint, account, mut audience }: ShareRequest,
+) -> Result<EndpointView, Fault> {
+    let state = shared.confirm().await?;
+    state.version.require(ClusterVersion::V35, "sharing an address")?;
+    let principal = request.principal()?;
+    let account = credentials::select_account(request, &state, account.as_ref())?;
+    let endpoint = EndpointId { account, name: endpoint, user: None };
+    audience.users.sort();
+    audience.users.dedup();
+    let command =
+        ShareEndpoint { endpoint: endpoint.clone(), user: principal.user.clone(), audience };
+    audited::propose(shared, request, Command::ShareEndpoint(command)).await?;
+    let address = address_for(shared, principal);
+    let views = endpoint_views(&shared.group.state(), principal, address.as_ref());
+    views.into_iter().find(|view| view.endpoint == endpoint).ok_or_else(|| {
+        Fault::new(FaultCode::NotFound, format!("no job has the address {}", endpoint.name))
+    })
 }
 
 /// Records a web server's address. That of a personal server is shown only to its user.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use federation_core::{
     Command, DeleteJobFiles, Job, PackedSpec, RequestSnapshots, State, account_of, check_buckets,
     check_home, check_notebook_access, imported_folders, inherit_residency, job_files_view,
-    notebook_sources, upload_placement,
+    notebook_sources, storage_items, upload_placement,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, RequestId};
@@ -14,7 +14,8 @@ use specs::job::{JobSpec, PlacementSpec};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    Empty, JobFilesQuery, JobFilesView, JobFilesViews, JobSelector, UploadPrepare, UploadTarget,
+    Empty, JobFilesQuery, JobFilesView, JobFilesViews, JobSelector, StorageItems, StorageQuery,
+    UploadPrepare, UploadTarget,
 };
 
 use super::lookup::{self, FoundJob};
@@ -309,6 +310,16 @@ pub(crate) async fn request_snapshots(
             .await?;
     }
     Ok(Empty {})
+}
+
+pub(crate) async fn list_storage(
+    shared: &Shared,
+    request: &ClientRequest,
+    query: StorageQuery,
+) -> Result<StorageItems, Fault> {
+    let state = shared.confirm().await?;
+    let principal = request.principal()?;
+    Ok(shared.run_long(|| storage_items(&state, principal, &query)))
 }
 
 pub(crate) async fn remove(

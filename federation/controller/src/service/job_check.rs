@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use federation_core::{
     Redaction, State, check_buckets, check_cpu_quota, check_hard_budget, check_named_reservation,
-    check_secrets, check_source_jobs, if_submitted, notify_remark, queue_why, secrets_remark,
-    spill_remark, unix_user, why, with_account_secrets, with_priority,
+    check_secrets, check_source_jobs, if_submitted, notify_remark, port_remark, queue_why,
+    secrets_remark, spill_remark, unix_user, why, with_account_secrets, with_priority,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
@@ -31,7 +31,8 @@ pub(crate) async fn check(
         Ok(spec) => spec,
         Err(refusal) => return Ok(refused(&state, refusal)),
     };
-    let of_spill = spill_remark(&state, &spec);
+    let of_spill =
+        submit::joined_remarks([spill_remark(&state, &spec), port_remark(&state, &spec)]);
     let spec = match submit::fitted(shared, request, &state, spec) {
         Ok(spec) => spec,
         Err(refusal) if refusal.code == FaultCode::InvalidArgument => {

@@ -9,8 +9,9 @@ use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, CostPreview, PackedSpec, Principal, Reply,
     ResolvedDependency, State, account_remark, check_buckets, check_cpu_quota, check_data,
     check_hard_budget, cost_preview, cpu_remark, data_remark, exclusion_remark, fit_to_site,
-    if_submitted, never, notify_remark, over_quota_remark, resolve_mounts, script_remark,
-    shape_remark, sign_in_warning, spill_remark, unix_user, with_account_secrets, with_priority,
+    if_submitted, never, notify_remark, over_quota_remark, port_remark, resolve_mounts,
+    script_remark, shape_remark, sign_in_warning, spill_remark, unix_user, with_account_secrets,
+    with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -117,10 +118,11 @@ pub(crate) async fn submit(
     let of_spill = spill_remark(&state, &args.spec);
     let remarks =
         [remark, of_script, of_data, of_quota, of_user, of_notify, of_nodes, of_shape, of_spill];
+    let remarks = remarks.into_iter().chain([port_remark(&state, &args.spec)]);
     let unix_user = script_user(request.principal()?, &state, &args.spec);
     let outcome = admit(shared, request, state, vec![args]).await.pop();
     let mut submitted = outcome.unwrap_or_else(lost)?;
-    submitted.remark = joined_remarks(remarks.into_iter().chain([submitted.remark]));
+    submitted.remark = joined_remarks(remarks.chain([submitted.remark]));
     Ok(JobSubmitted { unix_user, ..submitted })
 }
 

@@ -18,7 +18,7 @@ const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.c
     controller.list controller.status upgrade.status quota.list reservation.list registry.list \
     secret.list data.list endpoint.list api-token.create api-token.list api-token.revoke \
     notebook.list \
-    endpoint-key.list exposed.sign-out \
+    endpoint-key.list exposed.sign-in exposed.sign-out storage.list \
     store.list files.list event.list job.overview site.overview node.show history.show \
     sso.sign-out usage.report script.list script.site price.list credit.list exposed.list job.history";
 const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.status usage.statement \
@@ -26,7 +26,7 @@ const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
     secret.set secret.remove script.change data.prepare data.commit data.change data.delete \
     import.start import.show files.export notebook.remove \
-    endpoint-key.add endpoint-key.remove exposed.sign-in \
+    endpoint-key.add endpoint-key.remove exposed.share \
     upload.prepare files.snapshot files.remove job.exec job.port-forward job.restart";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
     node.clear-failures notebook.set \

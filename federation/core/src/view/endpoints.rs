@@ -8,14 +8,18 @@ use core::cmp::Reverse;
 
 use federation_state::rules::access::Principal;
 use federation_state::rules::account::is_purged;
+use federation_state::rules::network::separates;
 use federation_state::rules::sessions::may_serve;
+use federation_state::rules::shares::active_share;
 use federation_state::state::{Job, State};
 use specs::id::{EndpointLabel, UserId};
+use specs::job::JobSpec;
 use specs::job::expose::EndpointId;
 use specs::unit::Instant;
 use specs::wire::client::JobState;
 use specs::wire::endpoint::{
     AbsenceKind, AppsAddress, EndpointReplica, EndpointReplicas, EndpointView, ReplicaAbsence,
+    ShareView,
 };
 
 use super::client::{job_state, job_view};
@@ -52,11 +56,14 @@ pub fn endpoint_replicas(
         let submitter = owner_of(state, job).map(|owner| owner.user);
         let kind = absence_kind(job_state(state, job));
         if kind.is_none_or(|kind| kind == AbsenceKind::Stopping) {
+            let expose = job.spec.expose();
             found.replicas.push(EndpointReplica {
+                wants_local_host: expose.as_ref().is_some_and(|it| it.wants_local_host),
+                has_own_login: expose.as_ref().is_some_and(|it| it.has_own_login),
                 job: job.id,
                 epoch: job.epoch,
                 submitter: submitter.clone(),
-                ready: job.spec.expose().map(|expose| expose.ready).unwrap_or_default(),
+                ready: expose.map(|expose| expose.ready).unwrap_or_default(),
                 is_stopping: kind.is_some(),
             });
         }
@@ -107,6 +114,11 @@ pub fn endpoint_views(
         let Some(endpoint) = job.exposed() else { continue };
         let view = views.entry(endpoint.clone()).or_insert_with(|| EndpointView {
             url: address.map(|it| it.url(&endpoint.label())).unwrap_or_default(),
+            share: active_share(state, &endpoint.label()).map(|share| ShareView {
+                submitter: share.submitter.clone(),
+                audience: share.audience.clone(),
+            }),
+            has_own_job: false,
             endpoint,
             running: 0,
             pending: 0,
@@ -114,6 +126,7 @@ pub fn endpoint_views(
             newest_job: job.id,
         });
         view.newest_job = job.id;
+        view.has_own_job |= principal.owns(job);
         if job_state(state, job) != JobState::Running {
             view.pending += 1;
             continue;
@@ -126,6 +139,28 @@ pub fn endpoint_views(
         }
     }
     views.into_values().collect()
+}
+
+/// Says where other tenants can reach the port of an exposed job without the gateway. A notebook
+/// requires the attempt's secret.
+#[must_use]
+pub fn port_remark(state: &State, spec: &JobSpec) -> String {
+    if spec.expose.as_ref().is_none_or(|expose| expose.is_personal) {
+        return String::new();
+    }
+    let is_open_here =
+        !state.engines.is_empty() || state.nodes.values().any(|node| !separates(state, node));
+    let place = if is_open_here {
+        "on nodes of this site that do not separate networks"
+    } else if spec.placement.spill && !state.peers.is_empty() {
+        "at a peer that does not separate networks (--no-spill avoids that)"
+    } else {
+        return String::new();
+    };
+    format!(
+        "other tenants can reach the job's port {place}, so let the server require \
+         $SPILLWAY_ENDPOINT_SECRET on every path"
+    )
 }
 
 impl AbsentJob<'_> {

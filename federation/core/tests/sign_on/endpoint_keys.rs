@@ -1,15 +1,17 @@
 //! The keys and passes of endpoints.
 
 use federation_core::{
-    AddEndpointKey, Command, MergeRevocations, Principal, RemoveEndpointKey, Reply, RestorePlan,
-    authenticate, endpoint_key_views, endpoint_visitor, list_update, restore,
+    AddEndpointKey, AdmitJobs, CancelJob, Command, MergeRevocations, Principal, RemoveEndpointKey,
+    Reply, RestorePlan, ShareEndpoint, authenticate, endpoint_key_views, endpoint_visitor,
+    list_update, restore,
 };
 use specs::fault::FaultCode;
-use specs::id::KeyId;
-use specs::job::expose::EndpointId;
+use specs::id::{JobId, KeyId};
+use specs::job::expose::{EndpointId, ExposeSpec};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{EndpointVisitor, PASS_SPAN, UserRole, UserSet};
+use specs::wire::endpoint::Audience;
 use specs::wire::method::Method;
 
 use super::api_tokens::{DAY, create, days, revoke, send};
@@ -185,4 +187,96 @@ fn a_restore_revives_neither_a_pass_nor_a_removed_key() {
         MergeRevocations { number: list.number, digest: list.digest, entries: list.entries, at };
     lab.site.apply(Command::MergeRevocations(merge));
     assert_eq!(Vec::from_iter(lab.site.state.endpoint_keys.keys().copied()), [kept]);
+}
+
+/// Submits a job of the user at the address `chat` of acme.
+fn expose(lab: &mut Lab, id: u128, user: &str) {
+    let mut spec = crate::common::job("acme", 1, 1);
+    spec.expose = Some(Box::new(ExposeSpec::named("chat".parse().unwrap())));
+    spec.require_features();
+    let admission = AdmitJobs {
+        request: format!("request-{id}").parse().unwrap(),
+        submitter: user.into(),
+        spec: (&spec).into(),
+        jobs: vec![JobId(id)],
+        at: lab.site.wall(),
+    };
+    lab.site.apply(Command::AdmitJobs(admission));
+}
+
+fn share(lab: &mut Lab, user: &str, has_account: bool, names: &[&str]) -> Reply {
+    let endpoint = addition(lab, KeyId(0)).endpoint;
+    let audience =
+        Audience { has_account, users: names.iter().map(|it| it.parse().unwrap()).collect() };
+    lab.site.apply(Command::ShareEndpoint(ShareEndpoint {
+        endpoint,
+        user: user.parse().unwrap(),
+        audience,
+    }))
+}
+
+fn reaches_bob(lab: &Lab, pass: KeyId) -> bool {
+    visitor_after(lab, pass, Millis::ZERO)
+        .is_some_and(|it| it.is_invited && it.user.as_str() == "bob")
+}
+
+fn cancel(lab: &mut Lab, id: u128) {
+    let at = lab.site.wall();
+    lab.site.apply(Command::CancelJob(CancelJob { job: JobId(id), at }));
+}
+
+fn lab_with_app() -> Lab {
+    let (mut lab, _) = lab_with_bob();
+    lab.site.raise_to(ClusterVersion::V35);
+    expose(&mut lab, 1, "bob");
+    lab
+}
+
+#[test]
+fn a_share_admits_colleagues_and_no_other_tenant() {
+    let mut lab = lab_with_app();
+    let member = lab.add_user("ben", UserRole::Viewer, &["acme"]);
+    let named = lab.add_user("kim", UserRole::Submitter, &["acme/sales"]);
+    let rival = lab.add_user("eve", UserRole::Submitter, &["rival"]);
+    assert_eq!(refused(share(&mut lab, "bob", false, &["eve"])), FaultCode::NotFound);
+    assert_eq!(refused(share(&mut lab, "kim", true, &[])), FaultCode::NotFound);
+    assert_eq!(share(&mut lab, "bob", true, &["kim"]), Reply::Done);
+    let passes = [member, named].map(|creator| add_pass(&mut lab, creator));
+    assert_eq!(passes.map(|pass| reaches_bob(&lab, pass)), [true, true]);
+    let foreign = AddEndpointKey { is_pass: true, ..addition(&mut lab, rival) };
+    assert_eq!(refused(commit(&mut lab, &foreign)), FaultCode::NotFound);
+    share(&mut lab, "bob", true, &[]);
+    assert_eq!(passes.map(|pass| enters(&lab, pass)), [true, false]);
+    share(&mut lab, "bob", false, &[]);
+    assert!(!enters(&lab, passes[0]));
+}
+
+#[test]
+fn a_colleague_with_a_job_at_the_address_is_no_visitor_and_cannot_take_over_the_share() {
+    let mut lab = lab_with_app();
+    let ben = lab.add_user("ben", UserRole::Submitter, &["acme"]);
+    share(&mut lab, "bob", true, &[]);
+    let key = add_key(&mut lab, ben);
+    let pass = add_pass(&mut lab, ben);
+    assert!(reaches_bob(&lab, pass) && !reaches_bob(&lab, key));
+    expose(&mut lab, 2, "ben");
+    assert!(!enters(&lab, pass));
+    assert_eq!(refused(share(&mut lab, "ben", true, &[])), FaultCode::Conflict);
+}
+
+#[test]
+fn a_share_outlasts_an_update_but_not_the_last_job_or_a_restore() {
+    let mut lab = lab_with_app();
+    let ben = lab.add_user("ben", UserRole::Submitter, &["acme"]);
+    share(&mut lab, "bob", true, &[]);
+    let pass = add_pass(&mut lab, ben);
+    let plan =
+        RestorePlan { at: lab.site.wall(), address: "a:1".into(), request: "r".parse().unwrap() };
+    assert!(restore(&lab.site.state, &plan).0.shares.is_empty());
+    expose(&mut lab, 2, "bob");
+    cancel(&mut lab, 1);
+    assert!(reaches_bob(&lab, pass));
+    cancel(&mut lab, 2);
+    expose(&mut lab, 3, "bob");
+    assert!(!reaches_bob(&lab, pass));
 }

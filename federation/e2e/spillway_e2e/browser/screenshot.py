@@ -45,7 +45,7 @@ def take_picture(link: str, samples: int) -> bytes:
             seconds=samples * 10 + 60,
             pause=1,
         )
-        page.locator(".arrow.borrowed.active").wait_for(timeout=120_000)
+        page.locator("#peers .state.borrowed").first.wait_for(timeout=120_000)
         picture = page.screenshot(full_page=True, caret="initial")
         if visitor.problems:
             sys.exit("\n".join(visitor.problems))

@@ -54,8 +54,8 @@ class Member(Client):
         super().__init__(environment={**site.environment, "SPILLWAY_TOKEN": token}, flags=site.flags)
         self.token = token
 
-    def expose(self, name: str) -> str:
-        flags = ["-o", "name", "--account=acme", "--gpus=1", f"--expose={name}"]
+    def expose(self, name: str, *more: str) -> str:
+        flags = ["-o", "name", "--account=acme", "--gpus=1", f"--expose={name}", *more]
         job = self.run("job", "run", *flags, "--", "python3", "-c", JOB_PAGE).strip()
         self.run("job", "ready", job)
         return job
@@ -228,6 +228,82 @@ def test_a_colleagues_job_of_the_same_name_gets_only_its_own_visitors(
     assert all(second.encode() in of_bob.fetch().body for _ in range(4))
     home.run("user", "rm", "bob", "--cancel-jobs")
     home.wait_until("the key is refused", lambda: of_bob.fetch().status == 401)
+
+
+def set_share(page: Page, name: str, *, users: str = "", has_account: bool = False) -> None:
+    page.get_by_role("row", name=f"{name}--acme").get_by_role("button", name="Share").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text("Visitors act with the job's rights")
+    dialog.get_by_label("All users of acme").set_checked(has_account)
+    dialog.get_by_label("Colleagues by name").fill(users)
+    dialog.get_by_role("button", name="Confirm").click()
+
+
+def test_a_colleague_enters_until_the_share_is_closed(
+    visitor: Visitor, tab: Page, plain: Portal, home: Site, ada: Member
+) -> None:
+    ben = add_member(home, "ben", "acme/sales")
+    rival = add_member(home, "rita", "rival")
+    job = ada.expose("demo")
+    visitor.enter_token(plain.url, ada.token)
+    visitor.expects_failed_requests = True
+    page = visitor.visit("/endpoints")
+    page.wait_for_load_state("networkidle")
+    set_share(page, "demo", users="rita")
+    expect(page.get_by_role("alert")).to_contain_text("rita")
+    page.get_by_role("button", name="Back").click()
+
+    set_share(page, "demo", users="ben", has_account=True)
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    sign_in(tab, plain.address("demo"), rival)
+    expect(tab.get_by_role("alert")).to_contain_text("has no job at the address")
+    tab.context.clear_cookies()
+    enter(tab, plain.address("demo"), ben)
+    expect(tab.get_by_role("heading")).to_have_text(job)
+    expect(second_tab(tab, plain.address("chat")).get_by_role("alert")).to_be_visible()
+    assert ben.call("endpoint", "share", "demo", "--account=acme", "--with-account").returncode != 0
+
+    tab.evaluate(OPEN_STREAM, {})
+    tab.evaluate(OPEN_SOCKET)
+    ada.run("endpoint", "unshare", "demo")
+    expect(tab.locator("body")).to_contain_text("stream aborted")
+    expect(tab.locator("body")).to_contain_text("socket closed")
+    assert tab.evaluate(STATUS, {}) == 401
+
+    ada.run("endpoint", "share", "demo", "--user=ben")
+    tab.reload()
+    expect(tab.get_by_role("heading")).to_have_text(job)
+    ada.run("job", "cancel", job)
+
+
+def test_a_browser_stays_with_its_replica_while_that_runs(tab: Page, plain: Portal, ada: Member) -> None:
+    jobs = {ada.expose("pair"), ada.expose("pair")}
+    program = Address(plain.address("pair"), ada.add_key("pair"))
+    ada.wait_until("both replicas answer", lambda: program.fetch().body != program.fetch().body)
+    enter(tab, plain.address("pair"), ada)
+    first = tab.get_by_role("heading").inner_text()
+    tab.evaluate(OPEN_STREAM, {})
+    read = "fetch('/').then((it) => it.text())"
+    assert all(first in tab.evaluate(read) for _ in range(6))
+
+    ada.run("job", "cancel", first)
+    (second,) = jobs - {first}
+    ada.wait_until("the other replica answers", lambda: second in tab.evaluate(read))
+    ada.run("job", "cancel", second)
+
+
+def test_an_app_gets_localhost_and_its_own_login_but_no_token(tab: Page, plain: Portal, ada: Member) -> None:
+    job = ada.expose("login", "--expose-local-host", "--expose-own-login", "--ready=/")
+    key = ada.add_key("login")
+    enter(tab, plain.address("login"), ada)
+    for headers in [{"authorization": "Basic b3du"}, {"authorization": f"Bearer {ada.token}", "x-api-key": key}]:
+        assert tab.evaluate(STATUS, headers) == 200
+    assert Address(plain.address("login"), key).fetch(headers={"X-Api-Key": "of-the-app"}).status == 200
+
+    requests = json.loads(seen(tab))
+    assert all("host: localhost\n" in request.lower() for request in requests)
+    assert re.findall(r"Basic b3du|of-the-app|sp[ak]1\.", "".join(requests)) == ["Basic b3du", "of-the-app"]
+    ada.run("job", "cancel", job)
 
 
 def check_sign_out(tab: Page, portal: Portal) -> None:

@@ -162,10 +162,10 @@ def test_a_check_names_the_site_and_submits_nothing(admin: Visitor, site: Site) 
     page.get_by_role("button", name="Several nodes").click()
     expect(page.get_by_label("Job file")).to_have_value(re.compile("name: gang"))
     page.get_by_role("button", name="Check").click()
-    expect(page.get_by_label("Result").get_by_role("heading")).to_have_text("The job is valid.")
+    expect(page.get_by_label("Result").get_by_role("heading")).to_contain_text(re.compile("start", re.IGNORECASE))
     expect(page.get_by_label("Result").locator("dt").first).to_have_text("lab")
     page.get_by_label("Outputs").fill("results")
-    expect(page.get_by_label("Result")).not_to_contain_text("The job is valid.")
+    expect(page.get_by_label("Result")).not_to_contain_text("lab")
     assert job_count(site) == before
 
 

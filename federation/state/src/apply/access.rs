@@ -12,6 +12,7 @@ pub(crate) mod keys;
 pub mod machines;
 pub(crate) mod merge;
 pub mod revocations;
+pub(crate) mod shares;
 pub(crate) mod sso;
 pub(crate) mod sso_settings;
 mod subject;

@@ -51,6 +51,7 @@ pub(crate) fn archive(state: &mut State, command: &ArchiveJobs) -> Reply {
         }
         if let Some(key) = state.jobs.get(id).and_then(ExposedKey::of) {
             state.exposed.remove(&key);
+            super::access::shares::forget_ended(state, &key.label);
         }
         state.agreed.jobs.remove(id);
         super::files::folders::collect_garbage(state, *id);

@@ -11,6 +11,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 
+use super::access::shares;
 use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
 use super::files::waits;
@@ -74,6 +75,7 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
         state.queue.insert(job.queue_key(), job.queue_entry());
         state.scripts.insert(&job);
         if let Some(key) = ExposedKey::of(&job) {
+            shares::forget_ended(state, &key.label);
             state.exposed.insert(key, ());
         }
         state.agreed.jobs.insert(id, job);

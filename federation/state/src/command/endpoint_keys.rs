@@ -1,10 +1,11 @@
-//! The commands for the keys and passes of endpoints.
+//! The commands for the keys, passes and shares of endpoints.
 
 use alloc::string::String;
 
-use specs::id::KeyId;
+use specs::id::{KeyId, UserId};
 use specs::job::expose::EndpointId;
 use specs::unit::{Millis, Timestamp};
+use specs::wire::endpoint::Audience;
 
 specs::message! {
     /// Adds a key or a pass for the user of `creator`. Repeated, it changes nothing.
@@ -17,6 +18,13 @@ specs::message! {
         5 => name: String,
         6 => ttl: Option<Millis>,
         7 => at: Timestamp,
+    }
+
+    /// Replaces the audience of a user's jobs at an address. An empty one ends the sharing.
+    pub struct ShareEndpoint {
+        1 => endpoint: EndpointId,
+        2 => user: UserId,
+        3 => audience: Audience,
     }
 
     /// Ends a key or a pass.

@@ -267,6 +267,7 @@ macro_rules! with_commands { ($reader:ident) => { $reader! {
     1371 RotateAuthority KEY_ROTATION => access::authority::rotate(state, fx, it), Authority;
     1421 ResealCredential KEY_ROTATION => credentials::reseal(state, it), Site;
     1730 AddEndpointKey ENDPOINTS => access::endpoint_keys::add(state, it), EndpointKey(it.key);
+    2060 ShareEndpoint V35 => access::shares::set(state, it), Share(&it.endpoint);
     1731 RemoveEndpointKey ENDPOINTS => access::endpoint_keys::remove(state, fx, it),
         EndpointKey(it.key);
 

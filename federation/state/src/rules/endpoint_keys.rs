@@ -10,6 +10,7 @@ use specs::wire::client::{EndpointVisitor, UserRole};
 use super::access::{Principal, authenticate, invalid_key, principal_by_name};
 use super::group_rights::{check_member, check_sponsor};
 use super::sessions::is_web_gateway;
+use super::shares::inviting_share;
 use crate::state::State;
 use crate::state::access::EndpointKey;
 
@@ -51,6 +52,16 @@ pub fn check_key(
     let principal = principal.ok_or_else(|| invalid_key(state, id))?;
     state.users.get(&key.user).map_or(Ok(()), |user| check_member(&key.user, user, at))?;
     check_sponsor(state, key.sponsor.as_ref(), at)?;
+    // A pass reaches the jobs of one submitter, so that no page of one job calls another's.
+    let share = inviting_share(state, &principal, &key.endpoint.label()).filter(|_| key.is_pass);
+    if share.is_some() != key.is_invited {
+        return Err(Fault::new(FaultCode::Forbidden, "the sharing of the address has changed"));
+    }
+    if let Some(share) = share {
+        let user = share.submitter.clone();
+        state.users.get(&user).map_or(Ok(()), |record| check_member(&user, record, at))?;
+        return Ok(EndpointVisitor { id, user, enters_all: false, is_invited: true });
+    }
     let account = &key.endpoint.account;
     let may_submit =
         principal.role.includes(UserRole::Submitter) && principal.sees_account(account);
@@ -59,7 +70,7 @@ pub fn check_key(
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
     let enters_all = key.enters_all && principal.role == UserRole::Admin;
-    Ok(EndpointVisitor { id, user: principal.user, enters_all })
+    Ok(EndpointVisitor { id, user: principal.user, enters_all, is_invited: false })
 }
 
 /// True if the key, the credential that has created it, or its user is permanently gone.

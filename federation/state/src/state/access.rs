@@ -13,6 +13,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{
     KeyKind, NotifyChannel, OpenIdIdentity, PersonProfile, UserRights, UserRole,
 };
+use specs::wire::endpoint::Audience;
 use specs::wire::revocation::{RevocationEntry, Revoked};
 
 use super::site::Sponsor;
@@ -104,6 +105,19 @@ specs::message! {
         9 => enters_all: bool,
         /// The sponsor on which its creator depends.
         10 => sponsor: Option<Sponsor>,
+        /// It is a pass for the jobs of the submitter who shares the address. Never below
+        /// [`ClusterVersion::V35`].
+        2000 => is_invited: bool,
+    }
+
+    /// A submitter's jobs at an address that others may open. It counts only while one of those
+    /// jobs has not ended.
+    pub struct EndpointShare {
+        1 => endpoint: EndpointId,
+        2 => submitter: UserId,
+        3 => audience: Audience,
+        /// A later user of the same name is neither its submitter nor in its audience.
+        4 => changed: Revision,
     }
 
     /// A BLAKE3 hash. It is stored inline because the state is cloned for every request.

@@ -244,6 +244,7 @@ tables! {
     1730 => endpoint_keys: Plain,
     2020 => folder_syncs: Plain,
     2050 => listed_sites: Plain,
+    2060 => shares: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -18,7 +18,7 @@ use serde_json::Value;
 use specs::job::JobSpec;
 use specs::job::files::shown;
 use specs::jobfile::RawJobFile;
-use specs::unit::{Millis, Timestamp};
+use specs::unit::{MicroEuro, Millis, Timestamp};
 
 use super::job_text::JobText;
 use super::submit_options::{RequestSettings, SubmitOptions};
@@ -41,6 +41,14 @@ pub(crate) struct JobFormDocument {
     image: String,
     expose: String,
     ready: String,
+    expose_local_host: bool,
+    expose_own_login: bool,
+    spill: bool,
+    max_price: String,
+    models: Vec<String>,
+    checkpoint: String,
+    secrets: Vec<String>,
+    data: Vec<String>,
     env: BTreeMap<String, String>,
     workdir: String,
     outputs: Vec<String>,
@@ -131,6 +139,14 @@ impl EarlierJob {
             image: text_at(&file, "/spec/run/image"),
             expose: text_at(&file, "/spec/expose/name"),
             ready: text_at(&file, "/spec/expose/ready"),
+            expose_local_host: spec.expose.iter().any(|it| it.wants_local_host),
+            expose_own_login: spec.expose.iter().any(|it| it.has_own_login),
+            spill: spec.placement.spill,
+            max_price: spec.price_max.map(MicroEuro::to_price_text).unwrap_or_default(),
+            models: names_at(&file, "/spec/resources/gpus/model"),
+            checkpoint: text_at(&file, "/spec/checkpoint/path"),
+            secrets: names_at(&file, "/spec/secrets"),
+            data: names_at(&file, "/spec/data"),
             env: spec.env.clone(),
             workdir: spec.workdir.clone(),
             outputs: outputs.collect(),
@@ -268,6 +284,17 @@ fn merge(target: &mut Value, old: &Value, new: &Value, path: &str, changed: &mut
 
 fn text_at(file: &Value, pointer: &str) -> String {
     file.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
+}
+
+/// The entries of a field that has one or many. An entry with a path is written as `NAME:PATH`.
+fn names_at(file: &Value, pointer: &str) -> Vec<String> {
+    let Some(value) = file.pointer(pointer) else { return Vec::new() };
+    let entries = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let names = entries.iter().filter_map(|entry| {
+        let name = entry.as_str().or(entry["name"].as_str())?;
+        Some(entry["to"].as_str().map_or_else(|| name.to_owned(), |to| format!("{name}:{to}")))
+    });
+    names.collect()
 }
 
 #[cfg(test)]

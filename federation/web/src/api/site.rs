@@ -8,12 +8,13 @@ use federation_client::documents::{Listed, capacity, list_body, to_json};
 use federation_client::{Client, pages};
 use specs::codec::{Blob, Message};
 use specs::fault::FaultCode;
-use specs::id::{GpuIndex, NodeId, Revision};
+use specs::id::{GpuIndex, NodeId, Revision, UserId};
 use specs::jobfile::span_or_hint;
 use specs::unit::Millis;
 use specs::wire::client::{
     CordonGpuRequest, Empty, HistoryQuery, NO_DEADLINE, NodeDrain, QuotaListRequest,
 };
+use specs::wire::endpoint::{Audience, ShareRequest};
 use specs::wire::listing::{GpuList, Page};
 use specs::wire::method::rpc;
 
@@ -193,6 +194,23 @@ pub(crate) async fn loans(request: &mut ApiRequest) -> ApiResult<Response> {
 pub(crate) async fn endpoints(request: &mut ApiRequest) -> ApiResult<Response> {
     let views = request.session.client.call(rpc::ExposedList, &Empty {}).await?;
     Ok(response::list(&views.endpoints, None))
+}
+
+pub(crate) async fn share(request: &mut ApiRequest) -> ApiResult<Response> {
+    let parameters = &request.parameters;
+    let users = parameters.get_with("users", |text| {
+        let names = text.split([',', ' ']).filter(|name| !name.is_empty() && text != "none");
+        names.map(UserId::new).collect::<Result<_, _>>().map_err(|error| error.to_string())
+    })?;
+    let change = ShareRequest {
+        endpoint: parameters.required("endpoint")?,
+        account: parameters.get("account")?,
+        audience: Audience {
+            has_account: parameters.flag("with_account")?,
+            users: users.unwrap_or_default(),
+        },
+    };
+    Ok(response::one(&request.session.client.call(rpc::ExposedShare, &change).await?, None))
 }
 
 pub(crate) async fn data_sets(request: &mut ApiRequest) -> ApiResult<Response> {

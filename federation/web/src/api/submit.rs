@@ -34,6 +34,7 @@ use super::earlier_job::{EarlierJob, read_changed};
 use super::job_text::JobText;
 use super::submit_options::{HOW_TO_SEND, RequestSettings, SubmitOptions};
 use super::upload::{ReceivedUpload, storage_bound};
+use crate::archive::names::CodePage;
 use crate::archive::space::UploadSpace;
 use crate::error::{ApiError, ApiResult};
 use crate::request::{ApiRequest, read_all, unless_stalled};
@@ -98,6 +99,15 @@ pub(crate) async fn submit(request: &mut ApiRequest) -> ApiResult<Response> {
     let memory = &request.server.access.limits.memory;
     let _share = memory.take(&request.session.tenant, length.min(FORM_BYTES_MAX as u64))?;
     let submission = Box::pin(read_body(request, &user)).await?;
+    if let Some(bytes) = submission.options.upload_bytes {
+        if !is_dry_run {
+            return Err(ApiError::invalid("`upload_bytes` is only for a dry run"));
+        }
+        let storage = storage_bound(&mut request.session.client, &user).await?;
+        let limits = &request.server.access.limits;
+        let bytes_max = request.server.upload_bytes_max;
+        UploadSpace::new(limits, &request.session.tenant, bytes_max, storage)?.check_size(bytes)?;
+    }
     let outcome = Box::pin(answer(request, &submission, (!is_dry_run).then_some(&key))).await;
     let Some(archive) = submission.archive else { return outcome };
     let folder = format!("{}/", archive.path.display());
@@ -181,8 +191,8 @@ pub(super) async fn submit_spec(
 async fn read_job(request: &mut ApiRequest, submission: &Submission) -> ApiResult<JobReading> {
     let now = request.server.access.env().clock.wall();
     let text = job_text(submission)?;
-    let mut settings =
-        RequestSettings::new(submission.options.clone(), submission.archive.is_some())?;
+    let has_archive = submission.archive.is_some() || submission.options.upload_bytes.is_some();
+    let mut settings = RequestSettings::new(submission.options.clone(), has_archive)?;
     let mut earlier = None;
     if let Some(job) = submission.options.from_job.clone() {
         let job = EarlierJob::read(&mut request.session.client, job).await?;
@@ -260,6 +270,8 @@ async fn read_body(request: &mut ApiRequest, user: &PrincipalView) -> ApiResult<
         });
     }
     let boundary = multer::parse_boundary(content_type).map_err(|error| malformed(&error))?;
+    let languages = request.headers.get(header::ACCEPT_LANGUAGE).and_then(|it| it.to_str().ok());
+    let code_page = CodePage::of_languages(languages.unwrap_or_default());
     let allowance = AtomicUsize::new(FORM_BYTES_MAX);
     let mut parts = multer::Multipart::new(paced(&mut request.body, &allowance), boundary);
     let mut job = None;
@@ -289,7 +301,8 @@ async fn read_body(request: &mut ApiRequest, user: &PrincipalView) -> ApiResult<
                 let limits = &request.server.access.limits;
                 let bytes_max = request.server.upload_bytes_max;
                 let space = UploadSpace::new(limits, &request.session.tenant, bytes_max, storage)?;
-                archive = Some(Box::pin(ReceivedUpload::receive(&env, part, space)).await?);
+                archive =
+                    Some(Box::pin(ReceivedUpload::receive(&env, part, space, code_page)).await?);
                 allowance.store(FORM_BYTES_MAX, Ordering::Relaxed);
             }
             name => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use federation_client::jobs::flags::{add_secret, data_entry};
 use federation_client::jobs::source::{
     ClientSettings, Directives, Overrides, ResourceOverrides, ScriptCaller,
 };
@@ -13,9 +14,11 @@ use specs::job::JobSpec;
 use specs::job::buckets::is_url;
 use specs::job::files::{Upload, normalize};
 use specs::jobfile::{
-    self, JobFileError, OneOrMany, RawExpose, RawInput, RawJobFile, RawOutputs, RawSpec, parse_span,
+    self, JobFileError, OneOrMany, RawExpose, RawInput, RawJobFile, RawOutputs, RawSpec,
+    parse_span, typed_span,
 };
 
+use super::amounts::with_point;
 use crate::error::{ApiError, ApiResult};
 
 pub(super) const HOW_TO_SEND: &str = "curl -F job=@train.yaml -F upload=@code.tar.gz URL";
@@ -42,6 +45,24 @@ pub(crate) struct SubmitOptions {
     expose: Option<String>,
     /// The path that answers once the exposed server is ready, as `--ready`.
     ready: Option<String>,
+    /// As `--expose-local-host`.
+    expose_local_host: Option<bool>,
+    /// As `--expose-own-login`.
+    expose_own_login: Option<bool>,
+    /// False keeps the job at this site, as `--no-spill`.
+    spill: Option<bool>,
+    /// The most euros for a GPU-hour at a peer, as `--max-price`.
+    max_price: Option<String>,
+    /// The GPU models that the job accepts, as `--model`.
+    models: Option<Vec<String>>,
+    /// The folder from which the job continues after an interruption, as `--checkpoint`.
+    checkpoint: Option<String>,
+    /// The secrets that become variables, as `--secret`.
+    secrets: Option<Vec<String>>,
+    /// Data sets as `ACCOUNT/NAME:PATH`, as `--data`.
+    data: Option<Vec<String>>,
+    /// In a dry run: the size of an archive that the submission will have, in place of `upload`.
+    pub(super) upload_bytes: Option<u64>,
     /// If a zip file has only one folder, the job starts beside that folder, and not in it.
     pub(super) keep_top_folder: bool,
     /// Variables, as `--env`. Null removes one.
@@ -83,6 +104,7 @@ impl RequestSettings {
             options.outputs.take_if(|list| list.is_empty());
             options.notify.take_if(|list| list.is_empty());
         }
+        options.time = options.time.as_deref().map(typed_span);
         let workdir =
             options.workdir.clone().filter(|it| !it.is_empty() || options.from_job.is_none());
         let directories = [("workdir", &workdir), ("caller.directory", &options.caller.directory)];
@@ -124,10 +146,39 @@ impl RequestSettings {
     fn set_expose(&self, spec: &mut RawSpec) {
         let SubmitOptions { expose, ready, .. } = &self.options;
         RawExpose::set(&mut spec.expose, expose.as_deref(), ready.as_deref());
+        let SubmitOptions { expose_local_host, expose_own_login, .. } = self.options;
+        RawExpose::set_headers(&mut spec.expose, expose_local_host, expose_own_login);
         spec.expose.take_if(|_| expose.as_deref() == Some(""));
         if let Some(expose) = &mut spec.expose {
             set_text(&mut expose.ready, ready.as_deref());
         }
+    }
+
+    fn set_spilling(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
+        let SubmitOptions { spill, max_price, models, checkpoint, secrets, data, .. } =
+            &self.options;
+        spec.placement.spill = spill.or(spec.placement.spill);
+        set_text(&mut spec.placement.max_price, max_price.as_deref().map(with_point).as_deref());
+        if let Some(models) = models {
+            spec.resources.gpus.model =
+                (!models.is_empty()).then(|| OneOrMany::Many(models.clone()));
+        }
+        if let Some(path) = checkpoint {
+            spec.checkpoint.get_or_insert_default().path.clone_from(path);
+            spec.checkpoint.take_if(|_| path.is_empty());
+        }
+        if let Some(data) = data {
+            spec.data = data.iter().map(|text| data_entry(text)).collect();
+        }
+        let Some(names) = secrets else { return Ok(()) };
+        // An earlier job keeps the variable or the file in which it had a secret.
+        spec.secrets.retain(|secret| names.contains(&secret.expanded().name));
+        for name in names {
+            if spec.secrets.iter().all(|secret| secret.expanded().name != *name) {
+                add_secret(spec, name)?;
+            }
+        }
+        Ok(())
     }
 
     /// The stored uploads that stay. A new archive replaces the work folder and all that came from
@@ -170,6 +221,7 @@ impl ClientSettings for RequestSettings {
         set_text(&mut spec.run.image, options.image.as_deref());
         self.set_gpus(spec)?;
         self.set_expose(spec);
+        self.set_spilling(spec)?;
         if self.has_archive && options.from_job.is_some() && !spec.run.workdir.is_empty() {
             let reason = "a job with an archive cannot have a working directory";
             return Err(JobFileError::new(jobfile::Path::of("spec.run.workdir"), reason)
@@ -219,7 +271,8 @@ impl Overrides for RequestSettings {
     }
 
     fn keeps_files(&self) -> bool {
-        self.has_archive || self.options.outputs.is_some()
+        let SubmitOptions { outputs, checkpoint, data, .. } = &self.options;
+        self.has_archive || outputs.is_some() || checkpoint.is_some() || data.is_some()
     }
 
     fn convert(&self, mut file: RawJobFile) -> Result<JobSpec, JobFileError> {
@@ -252,6 +305,11 @@ impl Overrides for RequestSettings {
             "spec.run.image" if self.options.image.is_some() => "image",
             "spec.expose" | "spec.expose.name" if self.options.expose.is_some() => "expose",
             "spec.expose.ready" if self.options.ready.is_some() => "ready",
+            "spec.placement.maxPrice" if self.options.max_price.is_some() => "max_price",
+            "spec.resources.gpus.model" if self.options.models.is_some() => "models",
+            "spec.checkpoint.path" if self.options.checkpoint.is_some() => "checkpoint",
+            "spec.secrets" if self.options.secrets.is_some() => "secrets",
+            "spec.data" if self.options.data.is_some() => "data",
             _ => return None,
         };
         Some(format!("`{option}`"))

@@ -12,6 +12,7 @@ use specs::wire::client::{PrincipalView, QuotaListRequest};
 use specs::wire::method::rpc;
 use tokio::sync::mpsc;
 
+use crate::archive::names::CodePage;
 use crate::archive::space::{StorageBound, UploadSpace};
 use crate::archive::{self, ArchiveFacts};
 use crate::error::ApiResult;
@@ -36,11 +37,12 @@ impl ReceivedUpload {
         env: &Env,
         mut part: multer::Field<'_>,
         space: UploadSpace,
+        code_page: CodePage,
     ) -> ApiResult<Self> {
         let (sender, receiver) = mpsc::channel(4);
         let source = ChannelReader { receiver, chunk: Bytes::new() };
         let own_env = env.clone();
-        let unpacking = run_blocking(move || Ok(Self::unpack(own_env, source, space)));
+        let unpacking = run_blocking(move || Ok(Self::unpack(own_env, source, space, code_page)));
         let receiving = async move {
             while let Some(chunk) = tokio::select! {
                 chunk = next_chunk(env, &mut part) => chunk?,
@@ -55,11 +57,17 @@ impl ReceivedUpload {
         unpacked?
     }
 
-    fn unpack(env: Env, source: ChannelReader, mut space: UploadSpace) -> ApiResult<Self> {
+    fn unpack(
+        env: Env,
+        source: ChannelReader,
+        mut space: UploadSpace,
+        code_page: CodePage,
+    ) -> ApiResult<Self> {
         let created = UploadDir::create().and_then(|dir| Ok((Directory::open(dir.path())?, dir)));
         let (directory, dir) =
             created.map_err(|error| io_fault("create", b"a temporary folder", &error))?;
-        let ArchiveFacts { is_zip, warning } = archive::unpack(source, &directory, &mut space)?;
+        let ArchiveFacts { is_zip, warning } =
+            archive::unpack(source, &directory, &mut space, code_page)?;
         let path = dir.path().to_owned();
         let top_folder = only_folder(&path).filter(|_| is_zip);
         Ok(Self { env, path, top_folder, warning, files: Some((dir, space)) })

@@ -15,11 +15,13 @@ use hyper_util::service::TowerToHyperService;
 use prometheus::Registry;
 use specs::fault::FaultCode;
 use specs::id::{EndpointLabel, JobId, UserId};
+use specs::wire::client::PASS_SPAN;
 
 use super::access::{EndpointAccess, Visitor, error_response};
 use super::delivery::Delivery;
 use super::headers;
 use super::metrics::{CountedRequest, GatewayMetrics, RequestOutcome};
+use crate::browser::Cookie;
 use crate::error::{ApiError, ApiResult};
 use crate::limits::RequestGuard;
 use crate::replicas::{ReplicaAnswer, ReplicaFilter, ReplicaSlot};
@@ -52,7 +54,11 @@ impl ReplicaFilter for Visitor {
     }
 
     fn sees_reasons(&self) -> bool {
-        self.is_signed_in()
+        self.is_signed_in() && !self.is_invited()
+    }
+
+    fn preferred(&self) -> Option<JobId> {
+        self.replica
     }
 }
 
@@ -145,7 +151,7 @@ impl Gateway {
         let mut request = Request::from_parts(parts, body);
         let mut tries = 0;
         let refusal = loop {
-            let slot = match self.server.replicas.choose(label, visitor).await {
+            let slot = match self.server.replicas.choose(label, "", visitor).await {
                 Ok(slot) => slot,
                 Err(reason) => break unavailable(reason),
             };
@@ -172,6 +178,7 @@ impl Gateway {
     fn deliver(&self, exchange: Exchange, visitor: &Visitor, counted: CountedRequest) -> Response {
         let Exchange { answer, slot, guard, upgrade } = exchange;
         let ReplicaAnswer { mut response, connection } = answer;
+        let job = slot.job();
         let delivery = Delivery { env: self.env.clone(), slot, connection, counted };
         // A new response has HTTP/1.1, so a body without a length is sent in chunks.
         let mut reply = Response::new(Body::empty());
@@ -179,6 +186,10 @@ impl Gateway {
         *reply.headers_mut() = std::mem::take(response.headers_mut());
         headers::prepare_response(reply.headers_mut(), upgrade.is_some());
         visitor.clean_response(reply.headers_mut());
+        if visitor.is_signed_in() && visitor.replica != Some(job) {
+            let browser = &self.server.browser;
+            browser.write(reply.headers_mut(), Cookie::Replica, &job.to_string(), PASS_SPAN);
+        }
         if let Some(upgrade) = upgrade {
             delivery.web_socket(upgrade, hyper::upgrade::on(response), guard, visitor.ended());
             return reply;
@@ -222,7 +233,8 @@ fn check_request(label: &str, parts: &Parts) -> ApiResult<EndpointLabel> {
 }
 
 fn unavailable(reason: String) -> ApiError {
-    ApiError::new(FaultCode::Unreachable, reason)
+    let (first, rest) = reason.split_once("; ").unwrap_or((&reason, ""));
+    ApiError::new(FaultCode::Unreachable, first).with_hint(rest)
 }
 
 fn unanswered(job: JobId, reason: &str) -> ApiError {

@@ -1,5 +1,6 @@
 //! Unpacks a caller's zip file or tar archive, with or without gzip, into an empty folder.
 
+pub(crate) mod names;
 pub(crate) mod space;
 mod zip_file;
 
@@ -15,6 +16,7 @@ use specs::codec::Blob;
 use tar::EntryType;
 
 use crate::error::{ApiError, ApiResult};
+use names::CodePage;
 use space::UploadSpace;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
@@ -59,6 +61,7 @@ pub(crate) fn unpack(
     mut source: impl Read,
     directory: &Directory,
     space: &mut UploadSpace,
+    code_page: CodePage,
 ) -> ApiResult<ArchiveFacts> {
     let mut magic = [0; 4];
     source.read_exact(&mut magic).map_err(|error| damaged(&error))?;
@@ -67,6 +70,7 @@ pub(crate) fn unpack(
     let mut unpacker = Unpacker {
         directory,
         space,
+        code_page,
         facts: ArchiveFacts { is_zip, warning: None },
         last_parent: Vec::new(),
         buffer: vec![0; COPY_BYTES],
@@ -115,6 +119,7 @@ fn is_file(kind: EntryType) -> bool {
 struct Unpacker<'a> {
     directory: &'a Directory,
     space: &'a mut UploadSpace,
+    code_page: CodePage,
     facts: ArchiveFacts,
     /// A folder that exists. Consecutive entries mostly share it.
     last_parent: Vec<u8>,
@@ -325,7 +330,13 @@ mod tests {
         let outer = tempfile::tempdir().unwrap();
         let root = outer.path().join("root");
         fs::create_dir(&root).unwrap();
-        let error = unpack(bytes, &Directory::open(&root).unwrap(), &mut space(10)).unwrap_err();
+        let error = unpack(
+            bytes,
+            &Directory::open(&root).unwrap(),
+            &mut space(10),
+            CodePage::of_languages(""),
+        )
+        .unwrap_err();
         assert_eq!(fs::read_dir(outer.path()).unwrap().count(), 1);
         error.summary()
     }
@@ -344,8 +355,13 @@ mod tests {
         ]);
         for bytes in [gzip(&plain), plain] {
             let root = tempfile::tempdir().unwrap();
-            unpack(bytes.as_slice(), &Directory::open(root.path()).unwrap(), &mut space(9))
-                .unwrap();
+            unpack(
+                bytes.as_slice(),
+                &Directory::open(root.path()).unwrap(),
+                &mut space(9),
+                CodePage::of_languages(""),
+            )
+            .unwrap();
             assert_eq!(fs::read_to_string(root.path().join("src/link")).unwrap(), "new");
             let mode = fs::metadata(root.path().join("copy")).unwrap().permissions().mode();
             assert_eq!(mode & 0o7777, 0o755);

@@ -92,7 +92,7 @@ impl UploadSpace {
         self.check_size(self.bytes)
     }
 
-    pub(super) fn check_size(&self, bytes: u64) -> ApiResult<()> {
+    pub(crate) fn check_size(&self, bytes: u64) -> ApiResult<()> {
         if bytes > self.bytes_max {
             let message = format!("the archive unpacks to more than {}", size_text(self.bytes_max));
             return Err(ApiError::too_large(message)

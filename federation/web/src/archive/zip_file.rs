@@ -70,7 +70,7 @@ fn add<'a>(
     entry: ZipFileEntry<'a>,
     reader: &'a mut (impl Read + Seek),
 ) -> ApiResult<()> {
-    let name = entry_path(&entry)?;
+    let name = entry_path(unpacker, &entry)?;
     if name.is_empty() || is_from_file_manager(&name) {
         return Ok(());
     }
@@ -101,6 +101,7 @@ fn add<'a>(
             .take(LINK_BYTES_MAX)
             .read_to_end(&mut target)
             .map_err(|it| damaged(&it))?;
+        target = unpacker.code_page.decode(&target).into_bytes();
     }
     unpacker.space.add_entry(name.len() + target.len())?;
     if is_link {
@@ -116,8 +117,12 @@ fn add<'a>(
 }
 
 /// Windows PowerShell separates names with backslashes.
-fn entry_path(entry: &ZipFileEntry<'_>) -> ApiResult<Vec<u8>> {
-    let name = entry.name().map_err(|error| damaged(&error))?.replace('\\', "/");
+fn entry_path(unpacker: &mut Unpacker<'_>, entry: &ZipFileEntry<'_>) -> ApiResult<Vec<u8>> {
+    let code_page = unpacker.code_page;
+    let name = code_page.decode(entry.name_raw()).replace('\\', "/");
+    if str::from_utf8(entry.name_raw()).is_err() {
+        unpacker.facts.warning.get_or_insert_with(|| code_page.warning(&name));
+    }
     if let [_, b':', b'/', ..] = name.as_bytes() {
         return Err(refused(name.as_bytes(), "is an absolute path"));
     }

@@ -11,10 +11,12 @@ use specs::wire::client::{HistoryQuery, HistoryView, QuotaListRequest, QuotaView
 use specs::wire::method::{Method, rpc};
 
 use super::request::{PageAnswer, PageRequest, screen};
+use super::terms;
 use crate::error::ApiResult;
+use crate::widgets::action::Action;
 use crate::widgets::bar::Bar;
 use crate::widgets::plot::{Layer, Plot, RangePicker, Sparkline};
-use crate::widgets::text::{agree, counted, link, number};
+use crate::widgets::text::{agree, budget_limits, counted, link, number};
 
 const PAGE_ROWS: usize = 100;
 const OWN_ACCOUNTS_LISTED: usize = 5;
@@ -33,7 +35,7 @@ struct AccountsPage {
     table: AccountTable,
     first_page: Option<String>,
     next_page: Option<String>,
-    may_set_quota: bool,
+    add: Option<Action>,
 }
 
 #[derive(Template)]
@@ -41,6 +43,7 @@ struct AccountsPage {
 pub(super) struct AccountTable {
     rows: Vec<AccountRow>,
     has_history: bool,
+    has_actions: bool,
 }
 
 impl HtmlSafe for AccountTable {}
@@ -53,6 +56,7 @@ struct AccountRow {
     quotas: Vec<QuotaUse>,
     stored: String,
     history: Option<Sparkline>,
+    change: Option<Action>,
 }
 
 struct QuotaUse {
@@ -75,19 +79,26 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     let rows = accounts.iter().skip(skipped).take(PAGE_ROWS);
     let next = skipped.saturating_add(PAGE_ROWS);
     let filters = [("account", root_text.as_str()), ("range", &range)];
+    let may_change = request.may_call(Method::QuotaSet);
     let page = AccountsPage {
         headline: headline(&accounts, root.as_ref()),
         is_filtered: root.is_some(),
         ranges,
         plot: (!history.series.is_empty()).then(|| plot(&history)),
         table: AccountTable {
-            rows: rows.map(|view| account_row(view, Some(&history))).collect(),
+            rows: rows
+                .map(|view| AccountRow {
+                    change: may_change.then(|| terms::change_account(view)),
+                    ..account_row(view, Some(&history))
+                })
+                .collect(),
+            has_actions: may_change,
             has_history: !history.series.is_empty(),
         },
         first_page: (skipped > 0).then(|| link("/accounts", &filters)),
         next_page: (next < accounts.len())
             .then(|| link("/accounts", &[filters[0], filters[1], ("skip", &next.to_string())])),
-        may_set_quota: request.may_call(Method::QuotaSet),
+        add: may_change.then(terms::add_account),
     };
     screen("Accounts", &page)
 }
@@ -110,7 +121,7 @@ impl AccountTable {
             depth: 0,
             ..account_row(&QuotaView { budget: None, ..view }, None)
         });
-        Self { rows: rows.collect(), has_history: false }
+        Self { rows: rows.collect(), has_history: false, has_actions: false }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -131,7 +142,7 @@ fn limits(view: &QuotaView) -> &[Limit] {
     view.quota.as_ref().map_or(&[], |quota| &quota.limits)
 }
 
-fn is_at_quota(view: &QuotaView) -> bool {
+pub(super) fn is_at_quota(view: &QuotaView) -> bool {
     limits(view)
         .iter()
         .any(|it| it.max.is_some_and(|max| used_under(view, Some(it)) >= max.0.max(1)))
@@ -174,7 +185,10 @@ fn account_row(view: &QuotaView, history: Option<&HistoryView>) -> AccountRow {
     if let Some(budget) = &view.budget {
         let label = if budget.is_spent() { "Budget spent" } else { "Budget" };
         let bar = Bar::of_budget(budget);
-        quotas.push(QuotaUse { text: format!("{label}: {}", budget.summary()), bar: Some(bar) });
+        let mode = if budget.is_hard { ", hard" } else { "" };
+        let text =
+            format!("{label}: {} % of {}{mode}", budget.used_percent(), budget_limits(budget));
+        quotas.push(QuotaUse { text, bar: Some(bar) });
     }
     let limit = view.storage_max_bytes.map(|bytes| format!(" of {}", size_text(bytes)));
     let history = history.and_then(|history| {
@@ -188,6 +202,7 @@ fn account_row(view: &QuotaView, history: Option<&HistoryView>) -> AccountRow {
         link: link("/accounts", &[("account", name)]),
         jobs_link: link("/jobs", &[("account", name)]),
         quotas,
+        change: None,
         stored: size_text(view.stored_bytes) + &limit.unwrap_or_default(),
         history,
     }

@@ -30,6 +30,7 @@ static ASSETS: &[Asset] = assets![
     "map_layout.js",
     "notebooks.js",
     "plot.js",
+    "previews.js",
     "secrets.js",
     "style.css",
     "submit.js",

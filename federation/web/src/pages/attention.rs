@@ -9,6 +9,7 @@ use specs::wire::client::{
     GpuFitness, GpuView, JobView, PeerOverview, QuotaView, SiteOverview, StoreView,
 };
 
+use super::accounts::is_at_quota;
 use crate::widgets::job_table::{last_outcome, waiting_since};
 use crate::widgets::prose::{Prose, prose};
 use crate::widgets::state::{Badge, badge, gpu_badge, node_badge};
@@ -122,6 +123,34 @@ impl AttentionList {
         }
     }
 
+    /// Adds at most `limit` reasons for which the jobs or the files of accounts have to wait.
+    pub(super) fn add_blocked(&mut self, views: &[QuotaView], limit: usize) {
+        let before = self.entries.len();
+        for view in views {
+            let page = link("/accounts", &[("account", view.account.as_str())]);
+            if view.budget.is_some_and(|budget| budget.is_spent()) {
+                let name = format!("budget of {}", view.account);
+                self.add(badge("faulty", "spent"), name, page.clone(), "none of its jobs starts");
+            }
+            self.add_storage(view);
+        }
+        for view in views.iter().filter(|view| is_at_quota(view)) {
+            let page = link("/accounts", &[("account", view.account.as_str())]);
+            let name = format!("quota of {}", view.account);
+            self.add(badge("testing", "reached"), name, page, "its further jobs wait");
+        }
+        let count = u32::try_from(self.entries.len() - before).unwrap_or(u32::MAX);
+        self.entries.truncate(before + limit);
+        self.add_rest(count, limit, "account limit", "/accounts");
+    }
+
+    pub(super) fn add_refusals(&mut self, count: usize) {
+        if count > 0 {
+            let name = counted(count.try_into().unwrap_or(u32::MAX), "sign-in");
+            self.add(badge("testing", "refused"), name, "/users".into(), "an admin can admit them");
+        }
+    }
+
     /// Adds an account whose storage is more than nine tenths full.
     pub(super) fn add_storage(&mut self, view: &QuotaView) {
         let stored = view.stored_bytes;
@@ -136,7 +165,7 @@ impl AttentionList {
             size_text(stored),
             size_text(max)
         );
-        let page = link("/accounts", &[("account", view.account.as_str())]);
+        let page = link("/storage", &[("account", view.account.as_str())]);
         self.add(state, format!("storage of {}", view.account), page, &reason);
     }
 

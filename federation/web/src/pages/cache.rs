@@ -9,6 +9,7 @@ use specs::unit::{Instant, Millis};
 use specs::wire::client::{JobWhy, UsageRow};
 
 use super::job_files::FileListing;
+use crate::api::users::RefusedSignIn;
 use crate::error::ApiResult;
 use crate::limits::Tenant;
 
@@ -21,6 +22,7 @@ pub(super) struct Caches {
     pub(super) usage: Cache<ApiResult<Arc<UsageSums>>>,
     /// The reports that are being read, or were read recently.
     pub(super) usage_reads: Cache<()>,
+    pub(super) refusals: Cache<Vec<RefusedSignIn>>,
 }
 
 pub(super) struct UsageSums {

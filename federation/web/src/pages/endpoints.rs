@@ -16,6 +16,8 @@ use crate::widgets::state::{Badge, badge};
 use crate::widgets::text::{Moment, moment};
 
 const ROWS_MAX: usize = 200;
+/// Most addresses on the first screen.
+const ADDRESSES_MAX: usize = 8;
 /// Most endpoints whose newest job is looked up.
 const OUTCOMES_MAX: usize = 8;
 
@@ -36,6 +38,8 @@ struct EndpointRow {
     sites: String,
     /// How the last attempt of its newest job has ended, if that job is pending.
     outcome: String,
+    audience: String,
+    share: Option<Action>,
 }
 
 struct EndpointKeyRow {
@@ -73,7 +77,39 @@ fn endpoint_row(request: &PageRequest, mut view: EndpointView) -> EndpointRow {
     if let Some(domain) = &request.server.apps_domain {
         view.url = domain.origin(view.endpoint.label().as_str());
     }
-    EndpointRow { sites: texts(&view.sites).join(", "), outcome: String::new(), view }
+    EndpointRow {
+        sites: texts(&view.sites).join(", "),
+        outcome: String::new(),
+        audience: audience_text(&view),
+        share: share_action(request, &view),
+        view,
+    }
+}
+
+pub(super) fn audience_text(view: &EndpointView) -> String {
+    let Some(share) = &view.share else { return "only the submitter".into() };
+    format!("{} and {}", share.submitter, share.audience.text(&view.endpoint.account))
+}
+
+/// A personal server has only one user.
+pub(super) fn share_action(request: &PageRequest, view: &EndpointView) -> Option<Action> {
+    let may_share =
+        view.has_own_job && view.endpoint.user.is_none() && !request.server.browser.is_personal;
+    (may_share && request.may_call(Method::ExposedShare)).then(|| Action::share(view))
+}
+
+/// The name and the address of each running endpoint that the user can open.
+pub(super) async fn open_addresses(request: &mut PageRequest) -> ApiResult<Vec<(String, String)>> {
+    let Some(domain) = request.server.apps_domain.clone() else { return Ok(Vec::new()) };
+    let views = request.client().call(rpc::ExposedList, &Empty {}).await?.endpoints;
+    let user = &request.user;
+    let open = views.iter().filter(|view| {
+        let audience = view.share.as_ref().map(|share| &share.audience);
+        let is_invited = audience.is_some_and(|it| it.has_account || it.users.contains(&user.user));
+        view.running > 0 && (view.has_own_job || is_invited)
+    });
+    let endpoints = open.take(ADDRESSES_MAX).map(|view| &view.endpoint);
+    Ok(endpoints.map(|it| (it.name.to_string(), domain.origin(it.label().as_str()))).collect())
 }
 
 fn key_row(key: EndpointKeyView) -> EndpointKeyRow {

@@ -10,16 +10,16 @@ use specs::codec::Message;
 use specs::id::{Epoch, JobId};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{
-    JobCounts, JobGroup, JobOverviewQuery, JobSelector, JobState, JobSummary, JobView, JobWhy,
-    SiteGroup,
+    Empty, JobCounts, JobGroup, JobOverviewQuery, JobSelector, JobState, JobSummary, JobView,
+    JobWhy, SiteGroup,
 };
 use specs::wire::method::{Method, rpc};
 
 use super::job_files::FileSection;
-use super::job_logs;
 use super::job_usage::{UsageSection, UsageSubject};
 use super::jobs::{self, JobList};
 use super::request::{PageAnswer, PageRequest, screen};
+use super::{endpoints, job_logs};
 use crate::error::ApiResult;
 use crate::widgets::action::Action;
 use crate::widgets::bar::Bar;
@@ -59,6 +59,9 @@ struct JobPage<'a> {
     failed_task: u32,
     /// The origin of an exposed job that has not ended.
     address: Option<String>,
+    /// Who may open that address.
+    audience: String,
+    share: Option<Action>,
     /// Absent before the first attempt.
     usage: Option<UsageSection>,
     content: JobContent,
@@ -129,9 +132,14 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     }
     let is_active = !view.state.is_terminal();
     page.address = address(request, &shown, view).filter(|_| is_active);
+    page.add_sharing(request).await?;
     if view.epoch > Epoch(0) {
-        let subject =
-            UsageSubject { selector: view.id.to_string(), is_active, has_gpus: page.has_gpus() };
+        let subject = UsageSubject {
+            selector: view.id.to_string(),
+            is_active,
+            has_gpus: page.has_gpus(),
+            is_server: view.spec.expose.is_some(),
+        };
         page.usage = Some(Box::pin(UsageSection::read(request, subject)).await);
     }
     match job_group(view) {
@@ -181,7 +189,13 @@ async fn show_array(request: &mut PageRequest, shown: &ShownJobs) -> ApiResult<P
         page.cancel = Some(Action::cancel(&selector, name, Some(active)));
     }
     page.address = address(request, shown, first).filter(|_| active > 0);
-    let subject = UsageSubject { selector, is_active: active > 0, has_gpus: page.has_gpus() };
+    page.add_sharing(request).await?;
+    let subject = UsageSubject {
+        selector,
+        is_active: active > 0,
+        has_gpus: page.has_gpus(),
+        is_server: first.spec.expose.is_some(),
+    };
     page.usage = Some(Box::pin(UsageSection::read(request, subject)).await);
     if let Some(waiting) = &overview.longest_wait {
         page.why = wait_reasons(&why(request, waiting).await?);
@@ -217,10 +231,34 @@ impl<'a> JobPage<'a> {
             error_output: String::new(),
             failed_task: job_logs::failed_task(view),
             address: None,
+            audience: String::new(),
+            share: None,
             usage: None,
             content,
             spec: job_file_text(&shown.spec, EnvValues::Hidden),
         }
+    }
+
+    async fn add_sharing(&mut self, request: &mut PageRequest) -> ApiResult<()> {
+        let Some(address) = &self.address else { return Ok(()) };
+        let views = request.client().call(rpc::ExposedList, &Empty {}).await?.endpoints;
+        let mut views = views.iter();
+        if let Some(view) =
+            views.find(|it| address.contains(&format!("//{}.", it.endpoint.label())))
+        {
+            self.audience = endpoints::audience_text(view);
+            self.share = endpoints::share_action(request, view);
+        }
+        Ok(())
+    }
+
+    fn number(&self) -> Option<u64> {
+        job::number(self.job)
+    }
+
+    /// A job that has succeeded is opened for its results.
+    fn has_results_first(&self) -> bool {
+        job_group(self.job) == JobGroup::Finished
     }
 
     fn has_gpus(&self) -> bool {
@@ -254,7 +292,14 @@ fn headline(view: &JobView, name: &str, now: Timestamp) -> String {
     let host = view.host.as_ref().unwrap_or(&view.home);
     match job_group(view) {
         JobGroup::Queued => {
-            format!("{name} has waited {}.", duration(now.since(waiting_since(view))))
+            let waited = duration(now.since(waiting_since(view)));
+            match view.attempts.last().filter(|attempt| !attempt.outcome.is_empty()) {
+                None => format!("{name} has waited {waited}."),
+                Some(last) => format!(
+                    "{name} has waited {waited} to run again. Attempt {}: {}.",
+                    last.epoch, last.outcome
+                ),
+            }
         }
         JobGroup::Running if view.cancel_requested => format!("{name} is being cancelled."),
         JobGroup::Running if view.started_at == Timestamp::ZERO => {
@@ -262,6 +307,9 @@ fn headline(view: &JobView, name: &str, now: Timestamp) -> String {
         }
         JobGroup::Running => {
             format!("{name} has run at {host} for {}.", duration(now.since(view.started_at)))
+        }
+        JobGroup::Finished if !view.gaps.is_empty() => {
+            format!("{name} finished at {host}, but its files are incomplete.")
         }
         JobGroup::Finished => {
             format!(

@@ -12,10 +12,17 @@ use specs::wire::method::Method;
 
 use super::request::PageRequest;
 use crate::error::{ApiError, ApiResult};
+use crate::widgets::action::Action;
 use crate::widgets::prose::ErrorNote;
 use crate::widgets::text::link;
 
 const FILES_LISTED: usize = 100;
+/// Most previews of images, and of texts.
+const PREVIEWS_MAX: usize = 4;
+const PREVIEW_BYTES_MAX: u64 = 16 << 20;
+const IMAGE_TYPES: &str = "png jpg jpeg gif webp";
+/// HTML and SVG may have scripts, so they are shown as their source.
+const TEXT_TYPES: &str = "txt md csv tsv json jsonl yaml yml log out html svg";
 /// How long the page waits for a store.
 const STORE_SPAN: Millis = Millis(2_000);
 /// Stored folders do not change, and a key names them. The span only frees the memory.
@@ -33,6 +40,7 @@ pub(super) struct FileSection {
     pub(super) has_checkpoint: bool,
     /// The job runs, and the user may request a copy of its outputs.
     has_snapshot: bool,
+    delete: Option<Action>,
     error: Option<ErrorNote>,
 }
 
@@ -42,6 +50,8 @@ impl HtmlSafe for FileSection {}
 #[derive(Clone, Default)]
 pub(super) struct FileListing {
     rows: Vec<FileRow>,
+    images: Vec<FileRow>,
+    texts: Vec<FileRow>,
     further: usize,
 }
 
@@ -85,6 +95,11 @@ impl FileSection {
         self.has_snapshot &= !spec.outputs.is_empty() || view.has_default_results;
         self.has_results = view.all_results().any(|part| part.folder.files > 0);
         self.has_checkpoint = !view.checkpoints.is_empty();
+        let has_files = self.has_results || self.has_checkpoint || !view.uploads.is_empty();
+        let is_notebook = job.spec.is_notebook();
+        let may_delete =
+            job.state.is_terminal() && !is_notebook && request.may_call(Method::FilesRemove);
+        self.delete = (has_files && may_delete).then(|| Action::delete_files(job.id, &self.name));
         if self.has_results {
             self.listing = listing(request, view).await?;
         }
@@ -110,6 +125,8 @@ async fn listing(request: &mut PageRequest, view: &JobFilesView) -> ApiResult<Fi
             .take(FILES_LISTED)
             .map(|it| file_row(it, view.results.len() > 1))
             .collect(),
+        images: previews(&results, IMAGE_TYPES, view.results.len() > 1),
+        texts: previews(&results, TEXT_TYPES, view.results.len() > 1),
         further: results.len().saturating_sub(FILES_LISTED),
     };
     request.caches.files.insert(
@@ -120,6 +137,16 @@ async fn listing(request: &mut PageRequest, view: &JobFilesView) -> ApiResult<Fi
         LISTING_SPAN,
     );
     Ok(listing)
+}
+
+/// The first files with one of these extensions.
+fn previews(files: &[StoredFile], extensions: &str, is_gang: bool) -> Vec<FileRow> {
+    let shown = files.iter().filter(|file| {
+        let extension = file.path.rsplit_once('.').map_or("", |(_, extension)| extension);
+        (1..=PREVIEW_BYTES_MAX).contains(&file.bytes)
+            && extensions.split(' ').any(|known| known.eq_ignore_ascii_case(extension))
+    });
+    shown.take(PREVIEWS_MAX).map(|file| file_row(file, is_gang)).collect()
 }
 
 fn file_row(file: &StoredFile, is_gang: bool) -> FileRow {

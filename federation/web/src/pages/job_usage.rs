@@ -14,7 +14,7 @@ use super::request::PageRequest;
 use super::usage_sums;
 use crate::widgets::figure::Figure;
 use crate::widgets::plot::{Layer, Plot};
-use crate::widgets::text::{agree, counted, euros, hours, sentence};
+use crate::widgets::text::{agree, amount, counted, euros, sentence};
 
 /// A plot with a lower peak is in MiB.
 const GIB_PLOT_MIB_MIN: u64 = 10 << 10;
@@ -35,6 +35,8 @@ pub(super) struct UsageSubject {
     pub(super) selector: String,
     pub(super) is_active: bool,
     pub(super) has_gpus: bool,
+    /// A server keeps no work, so it has no goodput.
+    pub(super) is_server: bool,
 }
 
 impl UsageSection {
@@ -43,7 +45,13 @@ impl UsageSection {
         let label = if subject.is_active { "Cost so far" } else { "Cost" };
         let mut figures = vec![usage_sums::cost_figure(label, &sums)];
         if let Some(Ok(sums)) = &sums {
-            figures.extend(sums.report.goodput.as_ref().map(|it| goodput_figure(it, &sums.total)));
+            figures.extend(
+                sums.report
+                    .goodput
+                    .as_ref()
+                    .filter(|_| !subject.is_server)
+                    .map(|it| goodput_figure(it, &sums.total)),
+            );
             figures.extend(gpu_figures(&sums.total));
         }
         let mut section = Self { figures, plots: Vec::new(), remark: String::new() };
@@ -82,7 +90,7 @@ fn goodput_figure(goodput: &Goodput, total: &UsageRow) -> Figure {
     let usage = UsageDocument::from(&total.charged.unwrap_or(total.totals));
     if usage.lost_gpu_hours > 0.0 {
         let cost = usage.lost_eur.map(|eur| format!(", {}", euros(Some(eur)))).unwrap_or_default();
-        let hours = hours(usage.lost_gpu_hours);
+        let hours = amount(usage.lost_gpu_hours);
         figure = figure.with_note(format!("Lost to faults of a site: {hours} GPU-hours{cost}."));
     }
     figure

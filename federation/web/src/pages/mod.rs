@@ -12,17 +12,22 @@ mod job_files;
 mod job_logs;
 mod job_usage;
 mod jobs;
+mod lending;
 mod node;
 mod notebooks;
 mod overview;
 mod own_accounts;
+mod peer_table;
 mod request;
 mod search;
 mod secrets;
+mod storage;
 mod submit;
+mod terms;
 mod tokens;
 mod usage;
 mod usage_sums;
+mod users;
 
 use std::sync::Arc;
 
@@ -82,11 +87,7 @@ static PAGES: &[PageRoute] = &[
         section: "/accounts",
         handler: |it| Box::pin(accounts::show(it)),
     },
-    PageRoute {
-        path: "/submit",
-        section: "/submit",
-        handler: |it| Box::pin(async { submit::show(it) }),
-    },
+    PageRoute { path: "/submit", section: "/submit", handler: |it| Box::pin(submit::show(it)) },
     PageRoute {
         path: "/notebooks",
         section: "/notebooks",
@@ -98,6 +99,9 @@ static PAGES: &[PageRoute] = &[
         section: "/endpoints",
         handler: |it| Box::pin(endpoints::show(it)),
     },
+    PageRoute { path: "/storage", section: "/storage", handler: |it| Box::pin(storage::show(it)) },
+    PageRoute { path: "/users", section: "/users", handler: |it| Box::pin(users::show(it)) },
+    PageRoute { path: "/lending", section: "/lending", handler: |it| Box::pin(lending::show(it)) },
     PageRoute { path: "/tokens", section: "/tokens", handler: |it| Box::pin(tokens::show(it)) },
     PageRoute { path: "/search", section: "/search", handler: |it| Box::pin(search::show(it)) },
 ];

@@ -16,7 +16,7 @@ use super::request::{PageAnswer, PageRequest, screen};
 use crate::error::ApiResult;
 use crate::widgets::action::Action;
 use crate::widgets::state::{Badge, badge};
-use crate::widgets::text::{Moment, duration, moment, plain_output};
+use crate::widgets::text::{Moment, counted, duration, moment, plain_output};
 
 /// Most notebooks whose jobs one page asks about.
 const EXPLAINED_MAX: usize = 10;
@@ -39,6 +39,8 @@ struct NotebookCard {
     url: Option<String>,
     saved_at: Option<Moment>,
     size: String,
+    /// Its GPUs and its site, while it has not ended.
+    place: String,
     /// Why it waits, or has failed.
     reasons: Vec<String>,
     stderr: String,
@@ -52,7 +54,7 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     views.notebooks.retain(|view| view.is_own);
     views.notebooks.sort_by_key(|view| std::cmp::Reverse(view.job));
     let mut cards = Vec::from_iter(views.notebooks.into_iter().map(|view| card(request, view)));
-    for card in cards.iter_mut().filter(|card| card.url.is_none()).take(EXPLAINED_MAX) {
+    for card in cards.iter_mut().take(EXPLAINED_MAX) {
         let selector = JobSelector { text: card.view.job.to_string() };
         if let Ok(why) = request.client().call(rpc::JobWhy, &selector).await {
             card.explain(why);
@@ -92,6 +94,7 @@ fn card(request: &PageRequest, view: NotebookView) -> NotebookCard {
         url: domain.map(|domain| domain.origin(view.endpoint().label().as_str())),
         saved_at: view.saved.as_ref().map(|save| moment(save.at)),
         size: size.unwrap_or_default(),
+        place: String::new(),
         reasons: Vec::new(),
         stderr: String::new(),
         fields: String::new(),
@@ -112,6 +115,10 @@ impl NotebookCard {
             "image": spec["run"]["image"],
         });
         self.fields = fields.to_string();
+        if !why.job.state.is_terminal() {
+            let site = why.job.host.as_ref().map(|site| format!(" at {site}")).unwrap_or_default();
+            self.place = format!("{}{site}.", counted(why.job.spec.gpus().0, "GPU"));
+        }
         if why.job.state == JobState::Queued {
             self.reasons.extend(why.queue.into_iter().map(|it| it.constraint));
             self.reasons

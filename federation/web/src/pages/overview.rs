@@ -1,24 +1,25 @@
 //! `/`: the sites and their loans, what needs attention, and the history.
 
 use askama::Template;
-use specs::unit::GpuCount;
 use specs::wire::client::{
-    Empty, GpuCounts, HistoryQuery, HistoryView, JobOverviewQuery, LoanCounts, PeerOverview,
-    SiteOverview, SiteOverviewQuery, UserRole, series,
+    Empty, GpuCounts, HistoryQuery, HistoryView, JobOverviewQuery, SiteOverview, SiteOverviewQuery,
+    UserRole, series,
 };
 use specs::wire::method::rpc;
 
-use super::accounts;
-use super::attention::{AttentionList, peer_badge};
+use super::attention::AttentionList;
 use super::own_accounts::OwnAccounts;
+use super::peer_table::PeerTable;
 use super::request::{PageAnswer, PageRequest, screen};
+use super::{accounts, users};
+use crate::api::users::read_users;
 use crate::error::ApiResult;
 use crate::widgets::bar::Bar;
 use crate::widgets::plot::{Layer, Plot, RangePicker};
-use crate::widgets::state::Badge;
-use crate::widgets::text::{agree, counted, number, percent};
+use crate::widgets::text::{agree, counted, percent};
 
 const FAULTS_LISTED: usize = 5;
+const ACCOUNTS_LISTED: usize = 5;
 const OWN_JOBS_LISTED: u32 = 5;
 const PLOT_POINTS: u32 = 180;
 
@@ -30,7 +31,7 @@ struct OverviewPage {
     headline: String,
     site: String,
     classes: Vec<ClassBar>,
-    peers: Vec<PeerCard>,
+    peers: PeerTable,
     may_administer: bool,
     attention: AttentionList,
     ranges: RangePicker,
@@ -41,24 +42,6 @@ struct ClassBar {
     class: String,
     gpus: String,
     bar: Bar,
-}
-
-struct PeerCard {
-    name: String,
-    page: Option<String>,
-    badge: Badge,
-    is_cut: bool,
-    classes: Vec<ClassBar>,
-    arrows: [LoanArrow; 2],
-}
-
-/// The GPUs that one site lends to the other. It points at the borrower.
-struct LoanArrow {
-    /// `borrowed` or `lent`, seen from this site.
-    colour: &'static str,
-    is_active: bool,
-    text: String,
-    recalled: String,
 }
 
 pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
@@ -84,25 +67,38 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
         .iter()
         .for_each(|it| attention.add_store(it));
     jobs.longest_wait.iter().for_each(|job| attention.add_longest_wait(job, now));
+    let views = accounts::read(request).await?;
     let mut own = None;
+    if !is_tenant {
+        attention.add_blocked(&views, ACCOUNTS_LISTED);
+        add_refusals(request, &mut attention).await?;
+    }
     if is_tenant {
-        let views = accounts::read(request).await?;
-        views.iter().for_each(|view| attention.add_storage(view));
         own = Some(Box::pin(OwnAccounts::read(request, jobs, views)).await?);
     }
+    let peers = Box::pin(PeerTable::read(request, &site.peers)).await;
     let name = request.server.site.as_str();
     let page = OverviewPage {
         own,
         headline: headline(&site),
         site: name.into(),
         classes: site.classes.iter().map(|it| own_bar(it.class.as_str(), it.gpus)).collect(),
-        peers: site.peers.iter().map(|peer| peer_card(request, peer)).collect(),
+        peers,
         may_administer: request.user.role == UserRole::Admin,
         attention,
         ranges,
         plots: plots(&history),
     };
     screen("Overview", &page)
+}
+
+async fn add_refusals(request: &mut PageRequest, attention: &mut AttentionList) -> ApiResult<()> {
+    if users::cached_refusals(request).await?.is_empty() {
+        return Ok(());
+    }
+    let all = read_users(request.client()).await?;
+    attention.add_refusals(users::refusals(request, &all).await?.len());
+    Ok(())
 }
 
 fn headline(site: &SiteOverview) -> String {
@@ -129,37 +125,6 @@ fn own_bar(class: &str, gpus: GpuCounts) -> ClassBar {
         .part("free", "free", gpus.free)
         .part("unfit", "unfit", gpus.unfit);
     ClassBar { class: class.into(), gpus: counted(gpus.total(), "GPU"), bar }
-}
-
-fn peer_card(request: &PageRequest, peer: &PeerOverview) -> PeerCard {
-    let own = request.server.site.as_str();
-    let name = peer.site.site.as_str();
-    let classes = peer.site.capacity.iter().map(|class| {
-        let GpuCount(used) = class.total.minus(class.free).minus(class.granted);
-        let bar = Bar::with_legend()
-            .part("own", "for own jobs", used)
-            .part("lent", "granted to peers", class.granted.0)
-            .part("free", "free", class.free.0);
-        ClassBar { class: class.class.to_string(), gpus: counted(class.total.0, "fit GPU"), bar }
-    });
-    PeerCard {
-        name: name.into(),
-        page: request.peer_page(&peer.site.site, "/"),
-        badge: peer_badge(peer),
-        is_cut: peer.site.suspected,
-        classes: classes.collect(),
-        arrows: [arrow("borrowed", own, name, peer.borrowed), arrow("lent", name, own, peer.lent)],
-    }
-}
-
-fn arrow(colour: &'static str, borrower: &str, lender: &str, loans: LoanCounts) -> LoanArrow {
-    let gpus = if loans.gpus == 0 { "nothing".into() } else { counted(loans.gpus, "GPU") };
-    LoanArrow {
-        colour,
-        is_active: loans.gpus > 0,
-        text: format!("{borrower} borrows {gpus} from {lender}"),
-        recalled: if loans.recalled == 0 { String::new() } else { number(loans.recalled) },
-    }
 }
 
 fn plots(history: &HistoryView) -> [Plot; 2] {

@@ -10,8 +10,9 @@ use specs::wire::client::{JobGroup, JobOverview, JobOverviewQuery, QuotaView, Us
 use specs::wire::method::{Method, rpc};
 
 use super::accounts::AccountTable;
+use super::attention::AttentionList;
 use super::request::PageRequest;
-use super::{jobs, usage_sums};
+use super::{endpoints, jobs, usage_sums};
 use crate::error::ApiResult;
 use crate::widgets::figure::Figure;
 use crate::widgets::job_table::JobTable;
@@ -25,7 +26,10 @@ const BUDGETS_LISTED: usize = 3;
 pub(super) struct OwnAccounts {
     headline: String,
     may_submit: bool,
+    storage: AttentionList,
     figures: Vec<Figure>,
+    /// The running apps that the user can open, each with its address.
+    apps: Vec<(String, String)>,
     running: JobTable,
     has_more_running: bool,
     /// The newest jobs that do not run.
@@ -52,7 +56,11 @@ impl OwnAccounts {
         let sums = usage_sums::read(request, query).await;
         let mut figures = vec![usage_sums::cost_figure("Cost this month", &sums)];
         figures.extend(budget_figures(&views));
+        let mut storage = AttentionList::default();
+        views.iter().for_each(|view| storage.add_storage(view));
         Ok(Self {
+            storage,
+            apps: endpoints::open_addresses(request).await?,
             headline: jobs::headline(running.counts, "job"),
             may_submit: request.may_call(Method::JobSubmit),
             figures,

@@ -6,16 +6,17 @@ use federation_client::documents::usage::UsageDocument;
 use federation_client::usage::period::month_text;
 use federation_client::usage::unfiltered;
 use specs::id::JobId;
-use specs::usage::{AccountCredit, DAY, TimeSpan, millionths_text};
-use specs::wire::client::{Empty, TenantPrice, UsageQuery, UsageRow, UsageView};
-use specs::wire::method::rpc;
+use specs::usage::{AccountCredit, DAY, TimeSpan};
+use specs::wire::client::{Empty, UsageQuery, UsageRow, UsageView};
+use specs::wire::method::{Method, rpc};
 
 use super::request::{PageAnswer, PageRequest, screen};
-use super::usage_sums;
+use super::{terms, usage_sums};
 use crate::api::usage::month;
 use crate::error::{ApiError, ApiResult};
+use crate::widgets::action::Action;
 use crate::widgets::figure::Figure;
-use crate::widgets::text::{Moment, amount, euros, hours, link, moment};
+use crate::widgets::text::{Moment, amount, euros, link, moment};
 
 /// The first is the default.
 const VIEWS: [UsageView; 3] = [UsageView::ByJob, UsageView::ByUser, UsageView::ByAccount];
@@ -32,7 +33,10 @@ struct UsagePage {
     lines: Vec<UsageLine>,
     /// Absent while the report is being read.
     unlisted: Option<usize>,
-    prices: Vec<String>,
+    /// What each peer has paid for lent GPUs.
+    earnings: Vec<UsageLine>,
+    prices: Vec<(String, Option<Action>)>,
+    add_price: Option<Action>,
     credits: Vec<String>,
 }
 
@@ -78,6 +82,13 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
         times.any(|at| choice.month.contains(at))
             && account.as_ref().is_none_or(|account| credit.key.account.is_within(account))
     });
+    let may_set_prices = request.may_call(Method::PriceSet);
+    let lent =
+        if account.is_none() { usage_sums::lent(request, choice.month).await } else { Vec::new() };
+    if !lent.is_empty() {
+        let earned = lent.iter().filter_map(usage_sums::earned).reduce(|sum, it| sum + it);
+        figures.push(Figure::new("Earned by lending", euros(earned)));
+    }
     let rows = sums.iter().flat_map(|sums| &sums.report.rows);
     let page = UsagePage {
         months: choice.months(TimeSpan::month_of(request.now)),
@@ -85,7 +96,20 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
         figures,
         lines: rows.map(|row| choice.line(row)).collect(),
         unlisted: sums.as_ref().map(|sums| sums.row_count - sums.report.rows.len()),
-        prices: prices.iter().take(TERMS_LISTED).map(price_text).collect(),
+        prices: prices
+            .iter()
+            .take(TERMS_LISTED)
+            .map(|it| (terms::price_text(it), may_set_prices.then(|| terms::remove_price(it))))
+            .collect(),
+        add_price: may_set_prices.then(terms::add_price),
+        earnings: lent
+            .iter()
+            .map(|row| UsageLine {
+                link: None,
+                cost: euros(usage_sums::earned(row)),
+                ..choice.line(row)
+            })
+            .collect(),
         credits: credits.iter().rev().take(TERMS_LISTED).map(credit_text).collect(),
         choice,
     };
@@ -154,7 +178,7 @@ impl UsageChoice {
             link: self.row_link(&row.name),
             until: moment(row.until),
             cost: euros(usage_sums::due(row)),
-            hours: hours(usage.gpu_hours),
+            hours: amount(usage.gpu_hours),
             utilization: usage
                 .gpu_utilization
                 .map(|it| format!("{it:.0}\u{a0}%"))
@@ -194,15 +218,6 @@ fn energy_figure(total: &UsageRow) -> Figure {
         figure = figure.with_note(format!("Carbon: {} kg.", amount(kilograms)));
     }
     figure
-}
-
-fn price_text(price: &TenantPrice) -> String {
-    let scope = &price.scope;
-    let euros = millionths_text(price.price.map_or(0, |it| it.0));
-    let class = scope.class.as_ref().map_or("any GPU", |it| it.as_str());
-    let place = if scope.is_spilled { " at other sites" } else { "" };
-    let account = scope.account.as_ref().map_or("All accounts", |it| it.as_str());
-    format!("{account}: {euros}\u{a0}EUR for an hour of {class}{place}")
 }
 
 fn credit_text(credit: &AccountCredit) -> String {

@@ -4,18 +4,19 @@
 use std::sync::Arc;
 
 use federation_client::documents::usage::{RowMoney, UsageDocument};
-use federation_client::usage::UsageRows;
+use federation_client::usage::{UsageRows, unfiltered};
 use federation_client::{BUDGET, Client};
 use specs::codec::Message;
 use specs::unit::Millis;
-use specs::wire::client::{UsageQuery, UsageRow};
+use specs::usage::TimeSpan;
+use specs::wire::client::{UsageQuery, UsageRow, UsageView};
 use tokio::sync::oneshot;
 
 use super::cache::UsageSums;
 use super::request::PageRequest;
 use crate::error::ApiResult;
 use crate::widgets::figure::Figure;
-use crate::widgets::text::{euros, hours, sentence};
+use crate::widgets::text::{amount, euros, sentence};
 
 const ROWS_KEPT: usize = 100;
 /// How long a page waits for a report.
@@ -74,6 +75,22 @@ async fn sum_up(mut client: Client, query: UsageQuery) -> ApiResult<Arc<UsageSum
     Ok(Arc::new(UsageSums { report, total, row_count }))
 }
 
+/// The month's lent GPUs by peer. Empty for a tenant, and while the report is being read.
+pub(super) async fn lent(request: &mut PageRequest, month: TimeSpan) -> Vec<UsageRow> {
+    if !request.user.sees_all_accounts {
+        return Vec::new();
+    }
+    let Some(Ok(sums)) = read(request, unfiltered(month, UsageView::ByPeer)).await else {
+        return Vec::new();
+    };
+    sums.report.rows.iter().filter(|row| row.is_lent).cloned().collect()
+}
+
+/// What a peer pays for a row of [`lent`].
+pub(super) fn earned(row: &UsageRow) -> Option<f64> {
+    RowMoney::from(row).cost_eur
+}
+
 /// What the accounts pay. `None` for usage without a price.
 pub(super) fn due(row: &UsageRow) -> Option<f64> {
     RowMoney::from(row).due_eur().or((row.totals.gpu_micros == 0).then_some(0.0))
@@ -89,7 +106,7 @@ pub(super) fn cost_figure(label: &str, sums: &PendingSums) -> Figure {
         None => return Figure::new(label, "Calculating…"),
     };
     let money = RowMoney::from(&sums.total);
-    let hours = hours(UsageDocument::from(&sums.total.totals).gpu_hours);
+    let hours = amount(UsageDocument::from(&sums.total.totals).gpu_hours);
     let mut figure =
         Figure::new(label, euros(due(&sums.total))).with_note(format!("For {hours} GPU-hours."));
     if money.credit_eur != 0.0 {

@@ -21,6 +21,8 @@ const LOOKUP_PAUSE: Millis = Millis(200);
 const LISTING_AGE_MAX: Millis = Millis(300_000);
 /// How long a request waits for a lookup, a session and a probe.
 const HOLD_SPAN: Millis = Millis(20_000);
+/// How long it waits for the replica of its session, while another one is ready.
+const PREFERENCE_SPAN: Millis = Millis(5_000);
 /// How long sessions stay open without a request.
 const UNUSED_SPAN: Millis = Millis(600_000);
 const NO_JOB: &str = "no job of yours has this address; a key reaches the jobs of its creator, and the key of an admin reaches all";
@@ -31,11 +33,17 @@ pub(crate) trait ReplicaFilter: Sync {
 
     /// False if it learns only the state of a job. The reason may name nodes, peers and budgets.
     fn sees_reasons(&self) -> bool;
+
+    /// The job that gets the request if it can, because it has the state of the visitor's session.
+    fn preferred(&self) -> Option<JobId> {
+        None
+    }
 }
 
 pub(super) struct ServedEndpoint {
     site: SiteClient,
     label: EndpointLabel,
+    origin: String,
     state: Mutex<EndpointState>,
     changed: Arc<Notify>,
     lookup_wanted: Notify,
@@ -63,10 +71,11 @@ struct Unavailability {
 }
 
 impl ServedEndpoint {
-    pub(super) fn new(site: &SiteClient, label: &EndpointLabel) -> Self {
+    pub(super) fn new(site: &SiteClient, label: &EndpointLabel, origin: String) -> Self {
         Self {
             site: site.clone(),
             label: label.clone(),
+            origin,
             state: Mutex::default(),
             changed: Arc::default(),
             lookup_wanted: Notify::new(),
@@ -102,6 +111,18 @@ impl ServedEndpoint {
             state.used_at = begun;
         }
         state.turns += 1;
+        if let Some(replica) = candidates.iter().find(|it| Some(it.job()) == filter.preferred()) {
+            // After a restart of the gateway, another replica may pass its first check earlier.
+            let is_being_checked = replica.request_check(begun);
+            if let Some(slot) = replica.reserve(state.turns) {
+                return Ok(slot);
+            }
+            let is_patient = self.site.env.clock.now().since(begun) < PREFERENCE_SPAN;
+            if is_being_checked && is_patient {
+                let reason = replica.obstacle().unwrap_or_default();
+                return Err(Unavailability { reason, is_provisional: true });
+            }
+        }
         if let Some(slot) = reserve_least_loaded(&candidates, state.turns) {
             return Ok(slot);
         }
@@ -133,7 +154,13 @@ impl ServedEndpoint {
             if !listed.is_stopping && filter.admits(listed.job, listed.submitter.as_ref()) {
                 let entry = state.replicas.entry((listed.job, listed.epoch));
                 let replica = entry.or_insert_with(|| {
-                    Replica::start(&self.site, &endpoint.account, listed, &self.changed)
+                    Replica::start(
+                        &self.site,
+                        &endpoint.account,
+                        &self.origin,
+                        listed,
+                        &self.changed,
+                    )
                 });
                 candidates.push(replica.clone());
             }
@@ -239,6 +266,8 @@ mod tests {
             submitter: None,
             ready: String::new(),
             is_stopping: false,
+            wants_local_host: false,
+            has_own_login: false,
         };
         let listing = EndpointReplicas { replicas: vec![replica], ..EndpointReplicas::default() };
         let mut state = EndpointState::default();

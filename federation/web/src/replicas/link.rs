@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::{HeaderValue, Request, Response, StatusCode, header};
+use axum::http::{Request, Response, StatusCode, header};
 use fabric_quic::env::Env;
 use federation_client::jobs::session::OpenSession;
 use hyper::body::Incoming;
@@ -15,6 +15,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::unit::{Instant, Millis};
 use tokio::sync::oneshot;
 
+use super::headers::ReplicaHeaders;
 use super::keep_alive::{IDLE_MAX, Idleness, KeepAlive};
 use super::stream_io::byte_stream;
 
@@ -25,8 +26,7 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 pub(super) struct ReplicaLink {
     env: Env,
     session: OpenSession,
-    /// Has the attempt's secret.
-    authorization: Option<HeaderValue>,
+    pub(super) headers: ReplicaHeaders,
     pool: Mutex<ConnectionPool>,
 }
 
@@ -72,12 +72,25 @@ pub(crate) struct SendFailure {
 pub(crate) type SendResult = Result<ReplicaAnswer, Box<SendFailure>>;
 
 impl ReplicaLink {
-    pub(super) fn new(env: &Env, session: OpenSession, secret: &str) -> Self {
-        let authorization = HeaderValue::try_from(format!("Bearer {secret}")).ok();
-        Self { env: env.clone(), session, authorization, pool: Mutex::default() }
+    pub(super) fn new(env: &Env, session: OpenSession, headers: ReplicaHeaders) -> Self {
+        Self { env: env.clone(), session, headers, pool: Mutex::default() }
     }
 
+    /// An unsent request has its own headers again, because it goes to another job next.
     pub(super) async fn send(self: &Arc<Self>, mut request: Request<Body>) -> SendResult {
+        let original = request.headers().clone();
+        self.headers.adapt_request(request.headers_mut());
+        let mut answer = self.send_adapted(request).await.map_err(|mut failure| {
+            if let Some(unsent) = &mut failure.unsent {
+                *unsent.headers_mut() = original;
+            }
+            failure
+        })?;
+        self.headers.adapt_response(answer.response.headers_mut());
+        Ok(answer)
+    }
+
+    async fn send_adapted(self: &Arc<Self>, mut request: Request<Body>) -> SendResult {
         while let Some(connection) = self.take_reusable() {
             let mut failure = match self.send_on(connection, request).await {
                 Ok(answer) => return Ok(answer),
@@ -98,12 +111,8 @@ impl ReplicaLink {
     pub(super) async fn send_on(
         self: &Arc<Self>,
         mut connection: HttpConnection,
-        mut request: Request<Body>,
+        request: Request<Body>,
     ) -> SendResult {
-        request.headers_mut().remove(header::AUTHORIZATION);
-        if let Some(value) = &self.authorization {
-            request.headers_mut().insert(header::AUTHORIZATION, value.clone());
-        }
         let response = connection.sender.try_send_request(request).await.map_err(|mut error| {
             let unsent = error.take_message();
             Box::new(SendFailure { fault: broken(&error.into_error()), unsent })

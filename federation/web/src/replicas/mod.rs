@@ -9,6 +9,7 @@
 //! * A replica's watch stream stays open until its last request has ended.
 
 mod endpoint;
+mod headers;
 mod health;
 mod keep_alive;
 mod link;
@@ -20,6 +21,7 @@ mod stream_io;
 mod table;
 
 pub(crate) use endpoint::ReplicaFilter;
+pub(crate) use headers::CREDENTIAL_HEADERS;
 pub(crate) use link::{BusyConnection, ReplicaAnswer};
 pub(crate) use replica::ReplicaSlot;
 pub use table::ReplicaTable;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
-use axum::http::{HeaderValue, Request, header};
+use axum::http::Request;
 use fabric_quic::env::Env;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
@@ -42,7 +42,9 @@ pub(super) async fn probe(
     if status.is_success() || status.is_redirection() {
         return ProbeResult::Passed;
     }
-    ProbeResult::Failed(format!("it answers `GET {path}` with status {}", status.as_u16()))
+    let may_be_host = [400, 403, 421].contains(&status.as_u16());
+    let advice = if may_be_host { link.headers.refusal_advice() } else { "" };
+    ProbeResult::Failed(format!("it answers `GET {path}` with status {}{advice}", status.as_u16()))
 }
 
 /// A store or a node is at its limit of streams. The replica's open connections still work.
@@ -52,21 +54,19 @@ pub(super) fn is_at_limit(fault: &Fault) -> bool {
 
 async fn get(link: &Arc<ReplicaLink>, path: &str) -> Result<ReplicaAnswer, ProbeResult> {
     if let Some(idle) = link.take_any()
-        && let Ok(answer) = link.send_on(idle, request(path)).await
+        && let Ok(answer) = link.send_on(idle, request(link, path)).await
     {
         return Ok(answer);
     }
     let connection = link.connect().await.map_err(unconnected)?;
-    let sent = link.send_on(connection, request(path)).await;
+    let sent = link.send_on(connection, request(link, path)).await;
     sent.map_err(|it| ProbeResult::Failed(format!("`GET {path}` has failed: {}", it.fault.message)))
 }
 
-fn request(path: &str) -> Request<Body> {
+fn request(link: &ReplicaLink, path: &str) -> Request<Body> {
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = path.parse().unwrap_or_default();
-    let headers = request.headers_mut();
-    headers.insert(header::HOST, HeaderValue::from_static("localhost"));
-    headers.insert(header::USER_AGENT, HeaderValue::from_static("spillway-probe"));
+    *request.headers_mut() = link.headers.of_probe();
     request
 }
 

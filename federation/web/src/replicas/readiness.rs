@@ -59,7 +59,7 @@ async fn obstacle(table: &ReplicaTable, label: &EndpointLabel, job: &JobView) ->
     if job.state != JobState::Running {
         return Some(describe(job));
     }
-    table.choose(label, &job.id).await.err()
+    table.choose(label, &job.url, &job.id).await.err()
 }
 
 fn label_of(job: &JobView) -> Option<EndpointLabel> {

@@ -13,6 +13,7 @@ use specs::wire::endpoint::EndpointReplica;
 use specs::wire::session::{ReplicaNotice, StreamFrame};
 use tokio::sync::{Notify, SetOnce};
 
+use super::headers::ReplicaHeaders;
 use super::health::{ProbeResult, ReplicaHealth};
 use super::link::{ReplicaLink, SendResult};
 use super::probe::{is_at_limit, probe};
@@ -30,6 +31,7 @@ const RECONNECT_PAUSE: Millis = Millis(1_000);
 pub(super) struct Replica {
     site: SiteClient,
     account: AccountId,
+    origin: String,
     attempt: EndpointReplica,
     state: Mutex<ReplicaState>,
     /// Wakes the requests that wait at its endpoint.
@@ -69,6 +71,7 @@ impl Replica {
     pub(super) fn start(
         site: &SiteClient,
         account: &AccountId,
+        origin: &str,
         attempt: &EndpointReplica,
         changed: &Arc<Notify>,
     ) -> Arc<Self> {
@@ -84,6 +87,7 @@ impl Replica {
         let replica = Arc::new(Self {
             site: site.clone(),
             account: account.clone(),
+            origin: origin.into(),
             attempt: attempt.clone(),
             state: Mutex::new(state),
             changed: changed.clone(),
@@ -93,6 +97,10 @@ impl Replica {
         });
         site.env.spawn(replica.clone().run());
         replica
+    }
+
+    pub(super) fn job(&self) -> JobId {
+        self.attempt.job
     }
 
     /// `None` if it takes no request.
@@ -175,7 +183,8 @@ impl Replica {
         if first.is_draining {
             return Ok(());
         }
-        let link = Arc::new(ReplicaLink::new(&self.site.env, opened.session, &first.secret.0));
+        let headers = ReplicaHeaders::new(&self.origin, &self.attempt, &first.secret.0);
+        let link = Arc::new(ReplicaLink::new(&self.site.env, opened.session, headers));
         self.state.lock().link = Some(link.clone());
         tokio::select! {
             announced = stop_notice(notices) => announced,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use federation_client::Client;
 use parking_lot::Mutex;
 use specs::id::EndpointLabel;
+use specs::wire::endpoint::AppsAddress;
 
 use super::endpoint::{ReplicaFilter, ServedEndpoint};
 use super::replica::ReplicaSlot;
@@ -15,6 +16,8 @@ use super::site_client::SiteClient;
 #[derive(Clone)]
 pub struct ReplicaTable {
     site: SiteClient,
+    /// Present for a gateway.
+    apps: Option<AppsAddress>,
     endpoints: Arc<Mutex<BTreeMap<EndpointLabel, Arc<ServedEndpoint>>>>,
 }
 
@@ -23,28 +26,31 @@ specs::collections!(ReplicaTable: endpoints.lock());
 impl ReplicaTable {
     #[must_use]
     pub fn new(client: Client) -> Self {
-        Self::sharing(Arc::new(Mutex::new(client)))
+        Self::sharing(Arc::new(Mutex::new(client)), None)
     }
 
-    pub(crate) fn sharing(client: Arc<Mutex<Client>>) -> Self {
-        Self { site: SiteClient::new(client), endpoints: Arc::default() }
+    pub(crate) fn sharing(client: Arc<Mutex<Client>>, apps: Option<AppsAddress>) -> Self {
+        Self { site: SiteClient::new(client), apps, endpoints: Arc::default() }
     }
 
-    /// The ready replica with the fewest open requests, or the reason why there is none.
+    /// The ready replica with the fewest open requests, or the reason why there is none. `url` is
+    /// the endpoint's address at another gateway, and counts only if this is none.
     pub(crate) async fn choose(
         &self,
         label: &EndpointLabel,
+        url: &str,
         filter: &dyn ReplicaFilter,
     ) -> Result<ReplicaSlot, String> {
-        self.endpoint(label).choose(filter).await
+        self.endpoint(label, url).choose(filter).await
     }
 
-    fn endpoint(&self, label: &EndpointLabel) -> Arc<ServedEndpoint> {
+    fn endpoint(&self, label: &EndpointLabel, url: &str) -> Arc<ServedEndpoint> {
         let mut endpoints = self.endpoints.lock();
         if let Some(endpoint) = endpoints.get(label) {
             return endpoint.clone();
         }
-        let endpoint = Arc::new(ServedEndpoint::new(&self.site, label));
+        let origin = self.apps.as_ref().map_or_else(|| url.to_owned(), |apps| apps.url(label));
+        let endpoint = Arc::new(ServedEndpoint::new(&self.site, label, origin));
         endpoints.insert(label.clone(), endpoint.clone());
         self.site.env.spawn(self.clone().follow(label.clone(), endpoint.clone()));
         endpoint

@@ -1,5 +1,6 @@
 //! Passes each request through authentication and the check of its parameters to its handler.
 
+mod management;
 pub(crate) mod table;
 
 use std::sync::Arc;
@@ -23,11 +24,15 @@ use crate::sign_in::{self, SignInState};
 use crate::{openapi, pages, response};
 use table::{ROUTES, Route, RouteAnswer, RouteBody};
 
+pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
+    ROUTES.iter().chain(management::MANAGEMENT_ROUTES)
+}
+
 pub(crate) fn router(server: &Arc<ServerState>, sign_in: &Arc<SignInState>) -> Router {
     let mut router = pages::router(server)
         .merge(sign_in::router(sign_in))
-        .route("/api/v1/openapi.json", get(async || response::json(&openapi::document())));
-    for route in ROUTES {
+        .route("/api/v1/openapi.json", get(async || response::json(&openapi::document(all()))));
+    for route in all() {
         let server = server.clone();
         let filter =
             if route.method == Method::GET { MethodFilter::GET } else { MethodFilter::POST };

@@ -1,5 +1,5 @@
 //! The routes below `/api/v1`. The router, the check of parameters and the OpenAPI document all come
-//! from this table.
+//! from this table, and from that in `management`.
 
 use axum::http::Method;
 use axum::response::Response;
@@ -91,7 +91,7 @@ pub(crate) fn schema<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     generator.subschema_for::<T>()
 }
 
-const fn parameter(
+pub(super) const fn parameter(
     name: &'static str,
     kind: ParameterKind,
     description: &'static str,

@@ -2,12 +2,16 @@
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use federation_client::display::texts;
 use specs::id::{JobId, NodeId};
+use specs::job::expose::EndpointId;
 use specs::wire::client::{ApiTokenView, EndpointKeyView, GpuView, JobView};
+use specs::wire::endpoint::EndpointView;
 use specs::wire::notebook::NotebookView;
 use specs::wire::secret::SecretView;
 
-use super::text::counted;
+use super::dialog_field::DialogField;
+use super::text::{counted, link};
 
 #[derive(Template)]
 #[template(path = "widgets/action.html")]
@@ -17,16 +21,74 @@ pub(crate) struct Action {
     label: &'static str,
     question: String,
     effect: String,
-    /// The equivalent command, without a reason.
+    /// The equivalent command, to which each field adds a flag. It may be empty.
     command: String,
     route: String,
-    /// The name of the route's parameter, and of the command's flag, that takes a reason.
-    reason: Option<&'static str>,
+    fields: Vec<DialogField>,
 }
 
 impl HtmlSafe for Action {}
 
 impl Action {
+    /// The label also heads the dialog, unless [`Self::asking`] replaces it.
+    pub(crate) fn new(
+        id: impl Into<String>,
+        label: &'static str,
+        route: String,
+        effect: &str,
+    ) -> Self {
+        Self {
+            id: id.into(),
+            label,
+            question: label.into(),
+            effect: effect.into(),
+            command: String::new(),
+            route,
+            fields: Vec::new(),
+        }
+    }
+
+    pub(crate) fn asking(self, question: String) -> Self {
+        Self { question, ..self }
+    }
+
+    pub(crate) fn with(mut self, field: DialogField) -> Self {
+        self.fields.push(field);
+        self
+    }
+
+    pub(crate) fn delete_files(job: JobId, name: &str) -> Self {
+        let effect =
+            "Its results, checkpoints, uploads and stored logs are deleted. This cannot be undone.";
+        let route = format!("/api/v1/jobs/{job}/remove-files");
+        let action = Self::new(format!("delete-{job}"), "Delete files", route, effect);
+        let command = format!("federation job files rm {job}");
+        Self { command, ..action.asking(format!("Delete the files of {name}?")) }
+    }
+
+    pub(crate) fn share(view: &EndpointView) -> Self {
+        let EndpointId { account, name, .. } = &view.endpoint;
+        let audience = view.share.as_ref().map(|it| it.audience.clone()).unwrap_or_default();
+        let effect = "Visitors act with the job's rights: whatever the app can read or do, they can too. \
+            Sharing lasts until your jobs at this address have ended. To end it and all its \
+            connections earlier, clear both fields.";
+        let route =
+            link(&format!("/api/v1/endpoints/{name}/share"), &[("account", account.as_str())]);
+        let users = texts(&audience.users).join(", ");
+        Self::new(format!("share-{}", view.endpoint.label()), "Share", route, effect)
+            .asking(format!("Who may open {name}?"))
+            .with(DialogField::switch(
+                "with_account",
+                &format!("All users of {account}"),
+                audience.has_account,
+            ))
+            .with(
+                DialogField::text("users", "Colleagues by name", users)
+                    .such_as("ben, carla")
+                    .always(),
+            )
+    }
+
     /// `selector` names a job, or all elements of an array of which `active` have not ended.
     pub(crate) fn cancel(selector: &str, name: &str, active: Option<u32>) -> Self {
         let effect = match active {
@@ -43,7 +105,7 @@ impl Action {
             ),
             command: format!("federation job cancel {quote}{selector}{quote}"),
             route: format!("/api/v1/jobs/{selector}/cancel"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 
@@ -61,7 +123,7 @@ impl Action {
             },
             command: format!("federation node drain {node}"),
             route: format!("/api/v1/nodes/{node}/drain"),
-            reason: Some("reason"),
+            fields: vec![DialogField::text("reason", "Reason", "")],
         }
     }
 
@@ -76,7 +138,7 @@ impl Action {
                     .into(),
             command: format!("federation job restart {id}"),
             route: format!("/api/v1/jobs/{id}/restart?epoch={epoch}"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 
@@ -88,7 +150,7 @@ impl Action {
             effect: "A new job with the same spec starts from the last checkpoint.".into(),
             command: format!("federation job rerun --resume {job}"),
             route: format!("/api/v1/jobs/{job}/rerun?resume=true"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 
@@ -100,7 +162,7 @@ impl Action {
             effect: "Its folder is saved, and its GPUs are freed. Running cells end.".into(),
             command: format!("federation notebook stop {name} --account {account}"),
             route: format!("/api/v1/notebooks/{name}/stop?account={account}"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 
@@ -112,7 +174,7 @@ impl Action {
             effect: "All its files are deleted. This cannot be undone.".into(),
             command: format!("federation notebook rm {name} --account {account}"),
             route: format!("/api/v1/notebooks/{name}/remove?account={account}"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 
@@ -124,7 +186,7 @@ impl Action {
             effect: "Running jobs keep the value. Queued jobs wait until it is set again.".into(),
             command: format!("federation secret rm {name} --account {account}"),
             route: format!("/api/v1/secrets/{name}/remove?account={account}"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 
@@ -143,7 +205,7 @@ impl Action {
             ),
             command: format!("federation token rm {id}"),
             route: format!("/api/v1/tokens/{id}/revoke"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 
@@ -155,7 +217,7 @@ impl Action {
             effect: "It stops working within seconds, and its open requests are aborted.".into(),
             command: format!("federation endpoint key rm {id}"),
             route: format!("/api/v1/endpoint-keys/{id}/remove"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 
@@ -167,7 +229,7 @@ impl Action {
             effect: format!("{node} takes new jobs again. A pending reboot is cancelled."),
             command: format!("federation node resume {node}"),
             route: format!("/api/v1/nodes/{node}/resume"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 
@@ -180,7 +242,7 @@ impl Action {
             effect: format!("No new job starts on this GPU.{running}"),
             command: format!("federation gpu quarantine {node} {index}"),
             route: format!("/api/v1/gpus/{node}/{index}/quarantine"),
-            reason: Some("why"),
+            fields: vec![DialogField::text("why", "Reason", "")],
         }
     }
 
@@ -193,7 +255,7 @@ impl Action {
                 .into(),
             command: format!("federation gpu release {node} {index}"),
             route: format!("/api/v1/gpus/{node}/{index}/release"),
-            reason: None,
+            fields: Vec::new(),
         }
     }
 }

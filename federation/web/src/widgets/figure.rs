@@ -6,7 +6,7 @@ use federation_client::documents::usage::{BudgetDocument, six_decimals};
 use specs::usage::Budget;
 
 use super::bar::Bar;
-use super::text::{euros, hours};
+use super::text::{amount, budget_limits, euros};
 
 #[derive(Template)]
 #[template(path = "widgets/figure.html")]
@@ -40,7 +40,7 @@ impl Figure {
             (true, true) => "Jobs are stopped, and none starts. An operator can raise it.",
         };
         let figure = Self::new(format!("Budget of {account}"), value)
-            .with_note(format!("Left: {} of {}.", left_text(budget), budget.limits_text()))
+            .with_note(format!("Left: {} of {}.", left_text(budget), budget_limits(budget)))
             .with_note(effect);
         Self { bar: Some(Bar::of_budget(budget)), ..figure }
     }
@@ -49,7 +49,7 @@ impl Figure {
 fn left_text(budget: &Budget) -> String {
     let it = BudgetDocument::from(budget);
     let time =
-        it.hours.map(|limit| hours(rest(limit + it.credit_hours, it.used_hours)) + " GPU-hours");
+        it.hours.map(|limit| amount(rest(limit + it.credit_hours, it.used_hours)) + " GPU-hours");
     let money = it.eur.map(|limit| euros(Some(rest(limit + it.credit_eur, it.used_eur))));
     Vec::from_iter(time.into_iter().chain(money)).join(" and ")
 }

@@ -60,7 +60,7 @@ fn job_row(summary: &JobSummary, now: Timestamp) -> JobRow {
         badge: job_badge(view),
         time: if is_shown { time_text(view, now) } else { String::new() },
         reason: prose(&if is_shown {
-            job::with_gaps(&reason(view), &view.gaps)
+            job::with_gaps(&without_last_outcome(view), &view.gaps)
         } else {
             String::new()
         }),
@@ -83,6 +83,17 @@ pub(crate) fn waiting_since(job: &JobView) -> Timestamp {
 pub(crate) fn last_outcome(job: &JobView) -> String {
     let ended = job.attempts.last().filter(|attempt| !attempt.outcome.is_empty());
     ended.map(|it| format!("; attempt {}: {}", it.epoch, it.outcome)).unwrap_or_default()
+}
+
+/// The row of a queued job has the outcome of its last attempt already.
+fn without_last_outcome(job: &JobView) -> String {
+    let reason = reason(job);
+    let ended = job
+        .attempts
+        .last()
+        .filter(|it| !it.outcome.is_empty() && job_group(job) == JobGroup::Queued);
+    let Some(ended) = ended else { return reason };
+    Vec::from_iter(reason.split("; ").filter(|part| !part.contains(&ended.outcome))).join("; ")
 }
 
 fn time_text(job: &JobView, now: Timestamp) -> String {

@@ -20,19 +20,23 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// Smaller bodies are not compressed.
 const COMPRESSED_BYTES_MIN: usize = 16 << 10;
 /// The links of the navigation. Daily work comes first.
-const SCREENS: [(&str, &str); 10] = [
+const SCREENS: [(&str, &str); 13] = [
     ("/", "Overview"),
     ("/jobs", "Jobs"),
     ("/submit", "Submit"),
     ("/notebooks", "Notebooks"),
     ("/endpoints", "Endpoints"),
     ("/usage", "Usage"),
+    ("/storage", "Storage"),
     ("/gpus", "GPUs"),
     ("/accounts", "Accounts"),
+    ("/users", "Users"),
+    ("/lending", "Lending"),
     ("/secrets", "Secrets"),
     ("/tokens", "Tokens"),
 ];
 const SUBMITTER_SCREENS: [&str; 3] = ["/submit", "/notebooks", "/secrets"];
+const OPERATOR_SCREENS: [&str; 2] = ["/users", "/lending"];
 
 #[derive(Clone)]
 pub(crate) struct Layout<'a> {
@@ -117,9 +121,11 @@ impl<'a> Layout<'a> {
 
     fn links(&self) -> Vec<NavigationLink> {
         let may_submit = self.user.is_some_and(|user| may_call(user, Method::JobSubmit));
+        let sees_all = self.user.is_some_and(|user| may_call(user, Method::UserList));
         SCREENS
             .into_iter()
             .filter(|(path, _)| may_submit || !SUBMITTER_SCREENS.contains(path))
+            .filter(|(path, _)| sees_all || !OPERATOR_SCREENS.contains(path))
             .map(|(path, label)| NavigationLink {
                 path,
                 label,

@@ -3,6 +3,7 @@
 
 pub(crate) mod action;
 pub(crate) mod bar;
+pub(crate) mod dialog_field;
 pub(crate) mod figure;
 pub(crate) mod job_table;
 pub(crate) mod layout;

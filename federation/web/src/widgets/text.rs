@@ -3,27 +3,34 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 use federation_client::display;
+use federation_client::documents::usage::BudgetDocument;
 use federation_oidc::http::encode_form;
 use specs::unit::{Millis, Timestamp};
+use specs::usage::Budget;
 
 /// `12,500`.
 pub(crate) fn number(value: impl Into<u64>) -> String {
     with_separators(value.into().to_string())
 }
 
-/// `12,500.25`. An amount below 0.01 keeps its decimals, so that it does not read as nothing.
+/// `12,500.25`. An amount that would round to zero is `<0.01`, so that it does not read as nothing.
 pub(crate) fn amount(value: f64) -> String {
-    if value != 0.0 && value.abs() < 0.01 {
-        return value.to_string();
+    if value > 0.0 && value < 0.005 {
+        return "<0.01".into();
     }
     let text = format!("{:.2}", value.abs());
     let (whole, cents) = text.split_once('.').unwrap_or_default();
-    format!("{}{}.{cents}", if value < 0.0 { "-" } else { "" }, with_separators(whole.into()))
+    format!("{}{}.{cents}", if value <= -0.005 { "-" } else { "" }, with_separators(whole.into()))
 }
 
-/// GPU-hours, with enough decimals to check the cost of a short job.
-pub(crate) fn hours(value: f64) -> String {
-    if (0.01..1.0).contains(&value) { format!("{value:.4}") } else { amount(value) }
+/// Such as `500.00 GPU-hours and 900.00 EUR a month`.
+pub(crate) fn budget_limits(budget: &Budget) -> String {
+    let it = BudgetDocument::from(budget);
+    let time = it.hours.map(|limit| amount(limit + it.credit_hours) + " GPU-hours");
+    let money = it.eur.map(|limit| euros(Some(limit + it.credit_eur)));
+    let period = if budget.since.is_none() { " a month" } else { "" };
+    let credit = if it.credit_hours + it.credit_eur > 0.0 { ", including a credit" } else { "" };
+    Vec::from_iter(time.into_iter().chain(money)).join(" and ") + period + credit
 }
 
 /// `None` stands for usage without a price.
@@ -142,7 +149,7 @@ mod tests {
     #[test]
     fn amounts_have_cents_unless_that_hides_them() {
         let amounts = [0.0, 0.000_42, 0.5, 999.999, -123_456.781].map(amount);
-        assert_eq!(amounts, ["0.00", "0.00042", "0.50", "1,000.00", "-123,456.78"]);
+        assert_eq!(amounts, ["0.00", "<0.01", "0.50", "1,000.00", "-123,456.78"]);
     }
 
     #[test]

@@ -64,9 +64,12 @@ crate::message! {
     /// The holder of a valid key or pass.
     pub struct EndpointVisitor {
         1 => id: KeyId,
+        /// The submitter whose jobs it reaches.
         2 => user: UserId,
         /// It is an admin's key, which also reaches the replicas that others have submitted.
         3 => enters_all: bool,
+        /// It belongs to another user, with whom that submitter shares the address.
+        2000 => is_invited: bool,
     }
 
     pub struct EndpointVisitors {

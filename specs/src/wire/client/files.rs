@@ -8,7 +8,7 @@ use core::fmt;
 use super::bucket::BucketTaskView;
 use super::gap::Gap;
 use crate::codec::Blob;
-use crate::id::{AccountId, ControllerId, Epoch, JobId, Revision, StoreId};
+use crate::id::{AccountId, ControllerId, DataName, Epoch, JobId, Revision, StoreId};
 use crate::job::files::{Folder, size_text};
 use crate::job::{JobSpec, PlacementSpec};
 use crate::unit::{Millis, Timestamp};
@@ -218,6 +218,33 @@ crate::message! {
         3 => stores: Vec<StoreAddress>,
         /// The `first_index` of the next page.
         4 => next_index: Option<u32>,
+    }
+
+    pub struct StorageQuery {
+        /// Includes its subaccounts. None for all accounts that the user sees.
+        1 => account: Option<AccountId>,
+    }
+
+    /// Stored files that are deleted together: those of a job, or of a data set.
+    pub struct StorageItem {
+        1 => account: AccountId,
+        /// None for a data set, and for uploads whose job is archived or was never submitted.
+        2 => job: Option<JobId>,
+        3 => data_set: Option<DataName>,
+        /// The job's name; empty if the job is archived.
+        4 => name: String,
+        5 => bytes: u64,
+        /// The job has not ended.
+        6 => is_active: bool,
+        /// The job is a start of a notebook.
+        7 => is_notebook: bool,
+    }
+
+    pub struct StorageItems {
+        /// The largest first.
+        1 => items: Vec<StorageItem>,
+        /// The size of the items that are left out.
+        2 => further_bytes: u64,
     }
 
     /// The limit for the stored files of an account and its subaccounts.

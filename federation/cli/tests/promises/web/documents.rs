@@ -35,6 +35,8 @@ const ROUTES: &str = "
 /quotas | quota ls
 /secrets | secret ls
 /tokens | token ls
+/users | user ls
+/lend-rules | site lend ls
 /reservations | reservation ls
 /whoami | user whoami";
 

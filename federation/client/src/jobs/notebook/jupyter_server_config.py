@@ -14,11 +14,28 @@ from pathlib import Path
 from typing import Any
 
 from jupyter_server.serverapp import ServerApp
+from tornado.web import OutputTransform
 
 IDLE_SECONDS = int(os.environ["NOTEBOOK_IDLE_SECONDS"])
 POLL_SECONDS = min(10, IDLE_SECONDS / 4)
 BUSY_GPU_PERCENT = 5
 ANNOUNCEMENT = Path(os.environ["SPILLWAY_CHECKPOINT_FILE"])
+
+
+class TransferWatch(OutputTransform):  # type: ignore[misc]
+    """Notes each piece of an upload or a download. Jupyter reports an upload only after its last piece."""
+
+    last_piece = 0.0
+
+    def __init__(self, request: Any) -> None:
+        is_upload = request.method == "PUT" and request.path.startswith("/api/contents/")
+        self.is_transfer = is_upload or request.path.startswith("/files/")
+        self.transform_chunk(b"", finishing=False)
+
+    def transform_chunk(self, chunk: bytes, finishing: bool) -> bytes:  # noqa: ARG002, FBT001
+        if self.is_transfer:
+            TransferWatch.last_piece = time.time()
+        return chunk
 
 
 def announce_save(**_: object) -> None:
@@ -54,7 +71,7 @@ def last_activity(server: Any) -> float:
     # JupyterLab writes its workspace when the user opens or arranges something.
     files = [ANNOUNCEMENT, *Path.home().glob(".jupyter/lab/workspaces/*")]
     saves = [file.stat().st_mtime for file in files if file.exists()]
-    return max(saves + [float(moment.timestamp()) for moment in moments if moment])
+    return max([TransferWatch.last_piece, *saves] + [float(moment.timestamp()) for moment in moments if moment])
 
 
 def stop_when_idle(server: Any) -> None:
@@ -84,6 +101,7 @@ def configure(config: Any) -> None:
     config.IdentityProvider.token = os.environ["SPILLWAY_ENDPOINT_SECRET"]
     # A login shell would reset PATH, and so use another Python than the kernels.
     config.ServerApp.terminado_settings = {"shell_command": [shutil.which("bash") or "sh"]}
+    config.ServerApp.tornado_settings.update({"transforms": [TransferWatch]})
     config.LabApp.news_url = None
     config.LabApp.check_for_updates_class = "jupyterlab.NeverCheckForUpdate"
     # The trash would be saved with the folder.

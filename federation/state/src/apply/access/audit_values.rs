@@ -127,6 +127,9 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
         Subject::DataSet(name) => found.of_data_set(state, name),
         Subject::User(name) => found.of_user(state, name),
         Subject::EndpointKey(id) => found.of_endpoint_key(state, *id),
+        Subject::Share(endpoint) => state.shares.get(&endpoint.label()).map(|share| {
+            found.set("shared_with", share.audience.text(&endpoint.account));
+        }),
         Subject::Key(id) => found.of_key(state, *id),
         Subject::RegistryLogin(key) => found.of_registry_login(state, key),
         Subject::Secret(key) => state.secrets.get(*key).map(|secret| {

@@ -14,6 +14,7 @@ use crate::apply::effect::Effects;
 use crate::command::{AddEndpointKey, Command, RemoveEndpointKey, Reply};
 use crate::rules::access::{Principal, authenticate, invalid_key};
 use crate::rules::api_tokens::REUSABLE_TTL_MAX;
+use crate::rules::shares::inviting_share;
 use crate::state::State;
 use crate::state::access::EndpointKey;
 
@@ -32,6 +33,11 @@ pub(super) fn check_scope(
         && principal.key.as_ref().is_none_or(|key| key.id != it.creator)
     {
         return Err(Fault::new(FaultCode::Forbidden, "this credential cannot create keys"));
+    }
+    if let Command::ShareEndpoint(it) = command
+        && (it.user != principal.user || principal.attempt.is_some())
+    {
+        return Err(Fault::new(FaultCode::Forbidden, "this credential cannot share an address"));
     }
     if let Command::RemoveEndpointKey(it) = command
         && let Some(key) = state.endpoint_keys.get(&it.key)
@@ -65,7 +71,9 @@ fn plan(state: &State, command: &AddEndpointKey) -> Result<EndpointKey, Fault> {
     let creator =
         state.keys.get(&command.creator).ok_or_else(|| invalid_key(state, command.creator))?;
     let account = &command.endpoint.account;
-    if !principal.sees_account(account) {
+    let is_invited =
+        command.is_pass && inviting_share(state, &principal, &command.endpoint.label()).is_some();
+    if !is_invited && !principal.sees_account(account) {
         return Err(Fault::new(FaultCode::NotFound, format!("there is no account {account}")));
     }
     if state.is_revoked(command.key) || state.endpoint_keys.contains(&command.key) {
@@ -89,6 +97,7 @@ fn plan(state: &State, command: &AddEndpointKey) -> Result<EndpointKey, Fault> {
         expires_at: command.ttl.map(|ttl| command.at.after(ttl)).into_iter().chain(limit).min(),
         enters_all: !command.is_pass && principal.role == UserRole::Admin,
         sponsor: creator.sponsor.clone().filter(|it| is_privileged || !it.is_unprivileged),
+        is_invited,
     })
 }
 

@@ -14,6 +14,7 @@ use super::{keys, revocations};
 use crate::apply::effect::{Effect, Effects, sync_homes};
 use crate::command::{Reply, RetireNodeKeys, RevokeController, RevokeNode};
 use crate::state::access::{KeyHolder, KeyRecord};
+use crate::state::table::Table;
 use crate::state::{DrainNote, State};
 
 /// The keys of the node that are older than `key`. There are none during a recovery, because a
@@ -143,7 +144,8 @@ pub(crate) fn handle_restore(state: &mut State) {
     }
     keys::forget_login_tokens(state);
     super::sso::handle_restore(state);
-    // A sign-out is in no revocation list.
+    // A sign-out and the end of a share are in no revocation list.
+    state.agreed.shares = Table::default();
     state.forget_endpoint_keys(|_, _, key| key.is_pass);
     let last_controller = state.last_controller;
     let head = &mut state.agreed.access.0;

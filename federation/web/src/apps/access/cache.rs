@@ -190,7 +190,12 @@ mod tests {
     const ID: KeyId = KeyId(1);
 
     fn holder(enters_all: bool) -> Vec<EndpointVisitor> {
-        vec![EndpointVisitor { id: ID, user: "ada".parse().unwrap(), enters_all }]
+        vec![EndpointVisitor {
+            id: ID,
+            user: "ada".parse().unwrap(),
+            enters_all,
+            is_invited: false,
+        }]
     }
 
     fn table_with_request() -> (VisitorTable, watch::Receiver<()>) {

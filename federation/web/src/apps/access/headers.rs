@@ -1,11 +1,14 @@
-//! Removes credentials from requests, and effects on other hosts from responses.
+//! Removes Spillway's credentials from requests, and effects on other hosts from responses.
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use fabric_quic::token::ENDPOINT_KEY_PREFIX;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use fabric_quic::token::{ENDPOINT_KEY_PREFIX, hide_tokens};
 
 use crate::access::bearer_token;
 use crate::browser::cookies;
+use crate::replicas::CREDENTIAL_HEADERS;
 
 /// The clients of Anthropic and Azure send their key in these.
 const KEY_HEADERS: [&str; 2] = ["x-api-key", "api-key"];
@@ -33,8 +36,10 @@ pub(super) fn endpoint_key(request: &HeaderMap) -> Option<&str> {
 }
 
 pub(super) fn clean_request(request: &mut HeaderMap, origin: &str) {
-    for name in KEY_HEADERS.into_iter().chain(["authorization"]) {
-        request.remove(name);
+    for name in CREDENTIAL_HEADERS {
+        if request.get_all(name).iter().any(has_own_credential) {
+            request.remove(name);
+        }
     }
     let kept: Vec<&[u8]> = cookies(request).filter(|pair| !is_reserved(pair)).collect();
     let line = HeaderValue::from_bytes(&kept.join(b"; ".as_slice()));
@@ -86,6 +91,14 @@ pub(super) fn preflight_response() -> Response {
     (StatusCode::NO_CONTENT, headers).into_response()
 }
 
+/// True if the value has a key or a token of Spillway, also as the password of `Basic`.
+fn has_own_credential(value: &HeaderValue) -> bool {
+    let text = String::from_utf8_lossy(value.as_bytes());
+    let decoded = STANDARD.decode(text.rsplit(' ').next().unwrap_or_default()).unwrap_or_default();
+    let texts = [text, String::from_utf8_lossy(&decoded)];
+    texts.iter().any(|text| text.contains(ENDPOINT_KEY_PREFIX) || hide_tokens(text) != *text)
+}
+
 /// True for a cookie of any Spillway server. A browser sends `=NAME=VALUE` back as `NAME=VALUE`.
 fn is_reserved(cookie: &[u8]) -> bool {
     let name = cookie.strip_prefix(b"=").unwrap_or(cookie).trim_ascii_start();
@@ -120,7 +133,15 @@ mod tests {
         ]);
         assert_eq!(endpoint_key(&request), Some("spk1.secret"));
         clean_request(&mut request, "https://a.example");
-        assert_eq!(request, parse(&["cookie: a=1; b=2"]));
+        assert_eq!(request, parse(&["authorization: token own", "cookie: a=1; b=2"]));
+    }
+
+    #[test]
+    fn no_scheme_hides_a_key() {
+        let basic = format!("Basic {}", STANDARD.encode("user:spk1.secret"));
+        for value in ["Bearer spk1.secret", "token  spk1.secret", &basic] {
+            assert!(has_own_credential(&value.parse().unwrap()), "{value}");
+        }
     }
 
     #[test]

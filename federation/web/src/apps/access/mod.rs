@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, Method, header};
 use axum::response::Response;
 use federation_client::endpoint_keys::key_digest;
 use specs::fault::FaultCode;
-use specs::id::{EndpointLabel, UserId};
+use specs::id::{EndpointLabel, JobId, UserId};
 use specs::unit::Millis;
 use specs::wire::client::{EndpointCredential, PASS_SPAN};
 
@@ -47,6 +47,8 @@ specs::collections!(EndpointAccess: cache);
 pub(crate) struct Visitor {
     credential: ValidCredential,
     kind: CredentialKind,
+    /// The job that has answered this browser before.
+    pub(crate) replica: Option<JobId>,
 }
 
 enum AccessDecision {
@@ -64,6 +66,11 @@ impl Visitor {
     /// False for the holder of a key, who need not be a user of the site.
     pub(crate) fn is_signed_in(&self) -> bool {
         matches!(self.kind, CredentialKind::Pass)
+    }
+
+    /// True if the job's submitter shares the address with the visitor.
+    pub(crate) fn is_invited(&self) -> bool {
+        self.credential.holder.is_invited
     }
 
     /// Completes when the visitor's key or pass is no longer valid.
@@ -128,7 +135,7 @@ impl EndpointAccess {
             ApiError::new(FaultCode::TokenInvalid, message)
                 .with_hint("see `federation endpoint key ls`")
         })?;
-        Ok(AccessDecision::Admit(Visitor { credential, kind: CredentialKind::Key }))
+        Ok(AccessDecision::Admit(Visitor { credential, kind: CredentialKind::Key, replica: None }))
     }
 
     async fn decide_by_pass(
@@ -139,7 +146,13 @@ impl EndpointAccess {
         check_initiator(parts, &self.domain().origin(label.as_str()))?;
         let cookie = self.server.browser.read(&parts.headers, Cookie::Pass);
         if let Some(credential) = self.check_pass(label, cookie.unwrap_or_default()).await? {
-            return Ok(AccessDecision::Admit(Visitor { credential, kind: CredentialKind::Pass }));
+            let replica = self.server.browser.read(&parts.headers, Cookie::Replica);
+            let replica = replica.and_then(|id| id.parse().ok());
+            return Ok(AccessDecision::Admit(Visitor {
+                credential,
+                kind: CredentialKind::Pass,
+                replica,
+            }));
         }
         if is_navigation(parts) {
             return Ok(AccessDecision::Answer(self.begin_sign_in(label, parts).into()));
