@@ -159,7 +159,7 @@ pub use view::reservation::reservation_views;
 pub use view::script_admission::{fit_to_site, script_remark};
 pub use view::script_user::{spill_remark, unix_user};
 pub use view::scripts::{matches_script, script_group, script_job};
-pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overview};
+pub use view::site_overview::{failed_checks, history_sample, map_cells, node_jobs, site_overview};
 pub use view::storage::storage_items;
 pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_views};
 pub use view::usage::UsageSelection;

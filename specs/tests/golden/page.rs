@@ -70,6 +70,7 @@ fn site_overview() -> Vec<Sample> {
         sample(&peer),
         sample(&unfit),
         sample(&map_node),
+        sample(&failed_check()),
         sample(&SiteOverview {
             classes: vec![class],
             peers: vec![peer],
@@ -84,8 +85,19 @@ fn site_overview() -> Vec<Sample> {
             node_count: 6,
             map: vec![map_node],
             found_nodes: vec![node("n1")],
+            failed_checks: vec![failed_check()],
         }),
     ]
+}
+
+fn failed_check() -> specs::wire::client::FailedCheck {
+    let finding = specs::wire::node::NodeFinding {
+        check_number: 1,
+        fails_jobs: true,
+        detail: "there is no CDI file".into(),
+        advice: "generate it".into(),
+    };
+    specs::wire::client::FailedCheck { first_node: node("n1"), finding, node_count: 2 }
 }
 
 fn node_details() -> Vec<Sample> {

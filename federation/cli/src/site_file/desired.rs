@@ -141,7 +141,7 @@ impl DesiredSite {
     fn keep_used_accounts(&mut self, current: &CurrentSite) {
         let of_groups = current.group_users.values().flat_map(|user| &user.rights.accounts);
         let mut used: BTreeSet<AccountId> = of_groups.cloned().collect();
-        used.extend(named_accounts(&self.file).into_iter().map(|(account, _)| account));
+        used.extend(named_accounts(&self.file).into_keys());
         let accounts = self.file.accounts.get_or_insert_default();
         let before = current.file.accounts.clone().unwrap_or_default();
         for account in used {

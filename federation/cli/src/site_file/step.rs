@@ -182,14 +182,14 @@ impl SiteRequest {
 
     pub(super) async fn send(&self, client: &mut Client) -> Outcome<()> {
         match self {
-            Self::Settings(request) => drop(client.call(rpc::SiteSet, request).await?),
-            Self::Weights(request) => drop(client.call(rpc::WeightsSet, request).await?),
-            Self::Costs(request) => drop(client.call(rpc::SignalsSet, request).await?),
-            Self::Lend(request) => drop(client.call(rpc::LendSet, request).await?),
-            Self::Account(request) => drop(client.call(rpc::QuotaSet, request).await?),
-            Self::RemoveAccount(request) => drop(client.call(rpc::QuotaRemove, request).await?),
-            Self::Prices(request) => drop(client.call(rpc::PriceSet, request).await?),
-            Self::User(request) => drop(client.call(rpc::UserSet, request).await?),
+            Self::Settings(request) => _ = client.call(rpc::SiteSet, request).await?,
+            Self::Weights(request) => _ = client.call(rpc::WeightsSet, request).await?,
+            Self::Costs(request) => _ = client.call(rpc::SignalsSet, request).await?,
+            Self::Lend(request) => _ = client.call(rpc::LendSet, request).await?,
+            Self::Account(request) => _ = client.call(rpc::QuotaSet, request).await?,
+            Self::RemoveAccount(request) => _ = client.call(rpc::QuotaRemove, request).await?,
+            Self::Prices(request) => _ = client.call(rpc::PriceSet, request).await?,
+            Self::User(request) => _ = client.call(rpc::UserSet, request).await?,
             Self::AddUser(request) => {
                 let secret = UnregisteredToken::generate(client.env())
                     .map_err(|error| Failure::internal(error_chain(&error)))?;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use federation_core::{
-    Job, Node, Principal, Redaction, State, gpu_views_of, map_cells, node_jobs, select_jobs,
-    site_overview,
+    Job, Node, Principal, Redaction, State, failed_checks, gpu_views_of, map_cells, node_jobs,
+    select_jobs, site_overview,
 };
 use specs::fault::Fault;
 use specs::version::ClusterVersion;
@@ -72,9 +72,11 @@ pub(crate) async fn site(
     let principal = request.principal()?;
     let sites = site::visible_sites(shared, principal, &state, Vec::new());
     Ok(shared.run_long(|| {
-        Encoded::new(site_overview(&state, principal, &query, sites, |node| {
+        let overview = site_overview(&state, principal, &query, sites, |node| {
             gpus(shared, principal, &state, node)
-        }))
+        });
+        let checks = shared.with_view(|view| view.map(|(leader, _)| failed_checks(&state, leader)));
+        Encoded::new(SiteOverview { failed_checks: checks.unwrap_or_default(), ..overview })
     }))
 }
 

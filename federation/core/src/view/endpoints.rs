@@ -10,7 +10,7 @@ use federation_state::rules::access::Principal;
 use federation_state::rules::account::is_purged;
 use federation_state::rules::network::separates;
 use federation_state::rules::sessions::may_serve;
-use federation_state::rules::shares::active_share;
+use federation_state::rules::shares::{active_share, present_audience};
 use federation_state::state::{Job, State};
 use specs::id::{EndpointLabel, UserId};
 use specs::job::JobSpec;
@@ -116,7 +116,7 @@ pub fn endpoint_views(
             url: address.map(|it| it.url(&endpoint.label())).unwrap_or_default(),
             share: active_share(state, &endpoint.label()).map(|share| ShareView {
                 submitter: share.submitter.clone(),
-                audience: share.audience.clone(),
+                audience: present_audience(state, share),
             }),
             has_own_job: false,
             endpoint,

@@ -13,12 +13,13 @@ use specs::codec::Blob;
 use specs::gpu::GpuState;
 use specs::id::{GpuClass, LeaseId, SiteId};
 use specs::wire::client::{
-    ClassOverview, GpuAllocation, GpuCounts, GpuFitness, GpuView, LoanCounts, MapCell, MapNode,
-    NodeJob, PeerOverview, SiteOverview, SiteOverviewQuery, SiteView, UnfitNode, series,
+    ClassOverview, FailedCheck, GpuAllocation, GpuCounts, GpuFitness, GpuView, LoanCounts, MapCell,
+    MapNode, NodeJob, PeerOverview, SiteOverview, SiteOverviewQuery, SiteView, UnfitNode, series,
 };
 
 use super::client::{node_state, saturating_u32};
 use super::outage::outage;
+use crate::leader::Leader;
 
 /// Most entries of each list in an overview.
 const LISTED_MAX: usize = 100;
@@ -118,7 +119,25 @@ pub fn site_overview(
         node_count: saturating_u32(state.nodes.len()),
         map: if query.with_map { gpu_map(state, principal) } else { Vec::new() },
         found_nodes: found.take(LISTED_MAX).cloned().collect(),
+        failed_checks: Vec::new(),
     }
+}
+
+/// The checks that fail jobs on nodes in service, each with the first of these nodes.
+#[must_use]
+pub fn failed_checks(state: &State, leader: &Leader) -> Vec<FailedCheck> {
+    let mut checks: BTreeMap<u32, FailedCheck> = BTreeMap::new();
+    for node in state.nodes.values().filter(|node| node.is_ready()) {
+        for finding in leader.node_findings(&node.id).iter().filter(|it| it.fails_jobs) {
+            let check = checks.entry(finding.check_number).or_insert_with(|| FailedCheck {
+                first_node: node.id.clone(),
+                finding: finding.clone(),
+                node_count: 0,
+            });
+            check.node_count += 1;
+        }
+    }
+    checks.into_values().take(LISTED_MAX).collect()
 }
 
 /// The number of some GPUs, and the views of the first.

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 from spillway_e2e.browser.sites import (
     ENDLESS,
@@ -31,10 +32,7 @@ TRAINING = (
     r"mkdir results; echo 0.25 >results/loss.csv; printf '\033[1mTraining\033[0m on %s\n' $SPILLWAY_NODE; "
     r"printf 'step 10: loss \033[33m0.142\033[0m\n\033[36m[####      ]\033[0m 40 %%'; "
 )
-PLOT = (
-    '<svg xmlns="http://www.w3.org/2000/svg" width="300" height="150">'
-    '<path d="M9 9Q60 140 290 140" fill="none" stroke="teal" stroke-width="3"/></svg>'
-)
+PLOT = Path(__file__).parents[4] / "specs/manual/images/overview.png"
 FAILURE = r"printf 'Traceback (most recent call last):\n\033[31mValueError\033[0m: the loss is NaN\n' >&2; exit 1"
 
 
@@ -85,7 +83,7 @@ def submit_jobs(home: Site) -> dict[str, str]:
     wait_for_state(home, running, "running")
     spilled = run_job(home, "speech", ENDLESS, "--gpus=6", f"--site={PEER}", "--account=acme")
     failed = run_job(home, "protein", TRAINING + FAILURE, "--no-spill", "--account=acme", "--outputs=results")
-    plot = f"echo '{PLOT}' >results/loss.svg"
+    plot = f"cp {PLOT} results/loss.png"
     finished = run_job(home, "welds", TRAINING + plot, "--no-spill", "--account=acme", "--outputs=results", "--wait")
     elements = f"case $SPILLWAY_ARRAY_INDEX in 0|1) ;; 2) exit 1 ;; *) {ENDLESS} ;; esac"
     array = run_job(home, "sweep", elements, "--array=12", "--no-spill", "--account=uni")

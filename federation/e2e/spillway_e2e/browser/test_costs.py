@@ -78,7 +78,7 @@ def test_the_first_screen_has_an_old_running_job_and_the_budget(visitor: Visitor
         run_job(cloud.home, f"short{number}", "true", "--account=bolt", "--no-spill", "--wait")
     expect(page.locator("#own-jobs")).to_contain_text("short5")
     expect(page.locator("#running-jobs tbody th")).to_have_text(["forgotten"])
-    expect(page.locator("#own-cost")).to_contain_text("of 1000 EUR a month")
+    expect(page.locator("#own-cost")).to_contain_text("of 1,000.00 EUR a month")
     cloud.home.run("job", "cancel", "forgotten")
     expect(page.locator("#running-jobs")).to_be_hidden()
 

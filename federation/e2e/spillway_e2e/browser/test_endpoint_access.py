@@ -273,6 +273,10 @@ def test_a_colleague_enters_until_the_share_is_closed(
     ada.run("endpoint", "share", "demo", "--user=ben")
     tab.reload()
     expect(tab.get_by_role("heading")).to_have_text(job)
+
+    home.run("user", "rm", "ben")
+    add_member(home, "ben")
+    assert "ben" not in json.dumps(ada.items("endpoint", "ls"))
     ada.run("job", "cancel", job)
 
 

@@ -108,16 +108,16 @@ def test_an_own_token_outlives_the_session_and_ends_with_the_groups(person: Visi
 
 def test_an_admin_admits_a_person_whose_sign_in_was_refused(person: Visitor, admin_token: str) -> None:
     person.expects_failed_requests = True
-    expect(sign_in(person, "1777", "emmy", "algebra").get_by_role("alert")).to_be_visible()
+    expect(sign_in(person, "1777", "sofia", "algebra").get_by_role("alert")).to_be_visible()
     person.enter_token(person.url, admin_token)
     page = person.visit("/users")
-    page.locator("#refused").get_by_role("row", name="emmy").get_by_role("button", name="Admit").click()
+    page.locator("#refused").get_by_role("row", name="sofia").get_by_role("button", name="Admit").click()
     dialog = page.get_by_role("dialog")
-    dialog.get_by_label("User name").fill("emmy")
+    dialog.get_by_label("User name").fill("sofia")
     dialog.get_by_label("Accounts").fill("research")
     dialog.get_by_role("button", name="Confirm").click()
-    expect(page.locator("#user-emmy")).to_contain_text("provider")
-    expect_user(sign_in(person, "1777", "emmy", "algebra"), "emmy", "submitter")
+    expect(page.locator("#user-sofia")).to_contain_text("provider")
+    expect_user(sign_in(person, "1777", "sofia", "algebra"), "sofia", "submitter")
 
 
 def test_each_sign_in_updates_the_rights(person: Visitor) -> None:

@@ -4,13 +4,15 @@ import json
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from spillway_e2e.browser.api import Caller
+from spillway_e2e.browser.showcase import PLOT
 from spillway_e2e.browser.sites import WebServer, add_node, add_store, add_user, run_job, running_site
-from spillway_e2e.browser.test_form import open_form, submit
+from spillway_e2e.browser.test_form import open_form, run_again, submit
 from spillway_e2e.browser.visitor import Visitor
 from spillway_e2e.harness import Site
 
@@ -50,8 +52,14 @@ def confirm(scope: Page | Locator, button: str, fields: Mapping[str, str]) -> Lo
 def admit_firm(operator: Visitor) -> str:
     """Returns the token of its engineer."""
     page = operator.visit("/accounts")
-    confirm(page, "Add an account", {"Account name": "acme", "GPUs at once": "4", "Budget in euros": "500"})
+    dialog = confirm(page, "Add an account", {"Account name": "acme", "GPUs at once": "4", "Budget in euros": "500"})
+    expect(dialog.locator("[data-error]")).to_contain_text("running jobs continue when it is spent")
+    page.keyboard.press("Escape")
     expect(page.locator("#account-table")).to_contain_text("500.00 EUR")
+    expect(confirm(page, "Add an account", {"Account name": "acme"})).to_contain_text("the account acme exists")
+    page.keyboard.press("Escape")
+    confirm(page, "Add an account", {"Account name": "rival"})
+    expect(page.locator("#account-table")).to_contain_text("rival")
     page = operator.visit("/usage")
     confirm(page, "Set a price", {"Euros for a GPU-hour": "3,5", "Only for the account": "acme"})
     expect(page.locator("#prices")).to_contain_text("acme: 3.50")
@@ -66,6 +74,7 @@ def test_a_firm_is_admitted_and_trains_at_a_peer_through_a_recall(
 ) -> None:
     url = WebServer.shared(sites.home).url
     with closing(Visitor(browser)) as operator:
+        operator.expects_failed_requests = True
         operator.enter_token(url, add_user(sites.home, "grace", "--role=admin"))
         token = admit_firm(operator)
     entries = sites.home.items("audit", "ls", "--user=grace")
@@ -116,16 +125,37 @@ def test_a_submitter_does_no_work_of_an_operator(lab: Site, server: WebServer, r
 
 def test_a_script_in_a_result_does_not_run(admin: Visitor, site: Site) -> None:
     image = f'<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9">{SCRIPT}</svg>'
-    script = 'echo "$IMAGE" >plot.svg; echo "$IMAGE" >report.html; echo "$IMAGE" >notes.txt'
+    script = f'echo "$IMAGE" >plot.svg; echo "$IMAGE" >report.html; cp {PLOT} plot.png'
     job = run_job(site, "scripts", script, f"--env=IMAGE={image}", "--outputs=.", "--wait")
     page = admin.visit(f"/jobs/{job}")
     expect(page.locator("#previews pre").first).to_contain_text("<script>")
-    expect(page.get_by_alt_text("Preview of plot.svg")).to_have_js_property("naturalWidth", 9)
+    expect(page.get_by_alt_text("Preview of plot.png")).not_to_have_js_property("naturalWidth", 0)
     for name in ["plot.svg", "report.html"]:
         with page.expect_download():
             page.evaluate("(url) => location.assign(url)", f"/api/v1/jobs/{job}/files/{name}")
     assert page.title() != "ran"
     assert "stolen" not in json.dumps(site.items("audit", "ls", "--user=grace"))
+
+
+def test_a_dialog_sends_only_what_was_edited(admin: Visitor, site: Site) -> None:
+    site.run("site", "lend", "set", "all", "--gpus=3")
+    page = admin.visit("/lending")
+    page.get_by_role("button", name="Change").click()
+    site.run("site", "lend", "set", "all", "--gpus=1")
+    page.get_by_label("Notice before a recall").fill("7m")
+    page.get_by_role("button", name="Confirm").click()
+    expect(page.locator("#rule-table")).to_contain_text("7m")
+    expect(page.locator("[data-label='Most GPUs']")).to_have_text("1")
+
+
+def test_a_check_notices_that_the_earlier_upload_is_deleted(admin: Visitor, site: Site, tmp_path: Path) -> None:
+    (tmp_path / "input").write_text("to be deleted")
+    job = run_job(site, "deleted", "true", f"--upload={tmp_path}", "--wait")
+    site.run("job", "files", "rm", job)
+    admin.expects_failed_requests = True
+    page = run_again(admin, job)
+    page.get_by_role("button", name="Check").click()
+    expect(page.get_by_role("alert")).to_contain_text("no longer stored")
 
 
 @pytest.mark.parametrize("path", ["numbers", ""], ids=["file", "archive"])

@@ -5,6 +5,7 @@
 
 use specs::id::{AccountId, EndpointLabel};
 use specs::wire::client::UserRole;
+use specs::wire::endpoint::Audience;
 
 use super::access::{Principal, principal_by_name};
 use crate::state::State;
@@ -39,11 +40,26 @@ pub fn inviting_share<'a>(
     let account = &share.endpoint.account;
     let is_member =
         share.audience.has_account && principal.accounts.iter().any(|own| account.is_within(own));
-    let is_named = share.audience.users.contains(&principal.user)
-        && principal.created <= share.changed
-        && is_colleague(principal, account);
-    let may_visit = principal.role.includes(UserRole::Viewer) && (is_member || is_named);
+    let may_visit =
+        principal.role.includes(UserRole::Viewer) && (is_member || is_named(share, principal));
     (may_visit && !has_active_job(state, principal, label)).then_some(share)
+}
+
+/// The share's audience without the users that no longer enter, such as removed ones.
+#[must_use]
+pub fn present_audience(state: &State, share: &EndpointShare) -> Audience {
+    let mut audience = share.audience.clone();
+    audience
+        .users
+        .retain(|name| principal_by_name(state, name).is_some_and(|it| is_named(share, &it)));
+    audience
+}
+
+/// A later user of the same name is not meant.
+fn is_named(share: &EndpointShare, principal: &Principal) -> bool {
+    share.audience.users.contains(&principal.user)
+        && principal.created <= share.changed
+        && is_colleague(principal, &share.endpoint.account)
 }
 
 /// True if the user has an account below the same top-level account.

@@ -102,6 +102,7 @@ impl EarlierJob {
         for mount in spec.files.iter_mut().flat_map(|files| &mut files.data) {
             mount.version = mount_of(&self.spec, &mount.name).and_then(|it| it.version.clone());
         }
+        self.check_uploads(client, &spec).await?;
         let requested = spec.script.clone();
         let plan = rerun::plan(client, &self.text, &self.shown, spec, RerunStart::Beginning);
         let mut jobs = Box::pin(plan).await?.jobs;
@@ -113,6 +114,23 @@ impl EarlierJob {
             script.start = requested.start;
         }
         Ok(job.spec)
+    }
+
+    /// Refuses a copy that would use a deleted upload, which a dry run does not notice otherwise.
+    async fn check_uploads(&self, client: &mut Client, copy: &JobSpec) -> ApiResult<()> {
+        let uploads = copy.files.iter().flat_map(|files| &files.uploads);
+        let reused = Vec::from_iter(uploads.flat_map(|upload| &upload.folder));
+        if reused.is_empty() {
+            return Ok(());
+        }
+        // If the site cannot say, the submission decides.
+        let views = federation_client::jobs::files::read(client, &self.text).await.ok();
+        let Some(view) = views.as_ref().and_then(|views| views.jobs.first()) else { return Ok(()) };
+        if reused.into_iter().all(|folder| view.uploads.contains(folder)) {
+            return Ok(());
+        }
+        Err(ApiError::invalid("the uploaded files of the earlier job are no longer stored")
+            .with_hint("send the files again"))
     }
 
     fn document(&self) -> JobFormDocument {

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use axum::response::Response;
 use federation_client::Client;
 use federation_client::documents::lending::LendRuleRow;
+use specs::fault::FaultCode;
 use specs::id::{AccountId, GpuClass};
 use specs::quota::Limit;
 use specs::site::{LendTerms, Notice};
@@ -29,6 +30,9 @@ pub(crate) async fn set_quota(request: &mut ApiRequest) -> ApiResult<Response> {
     let account: AccountId = parameters.required("account")?;
     let views = client.call(rpc::QuotaList, &QuotaListRequest { with_guests: false }).await?.quotas;
     let before = views.into_iter().find(|view| view.account == account);
+    if parameters.flag("new")? && before.as_ref().is_some_and(has_limits) {
+        return Err(exists(&format!("the account {account}")));
+    }
     let storage = parameters.get_with("storage", or_none(bytes))?;
     let change = SetQuotaRequest {
         account,
@@ -43,6 +47,15 @@ pub(crate) async fn set_quota(request: &mut ApiRequest) -> ApiResult<Response> {
         removes_priority_default: false,
     };
     Ok(response::done_with(client.call(rpc::QuotaSet, &change).await?.remarks))
+}
+
+/// False for an account that exists only because a user or a job names it.
+fn has_limits(view: &QuotaView) -> bool {
+    view.quota.is_some() || view.budget.is_some() || view.storage_max_bytes.is_some()
+}
+
+fn exists(subject: &str) -> ApiError {
+    ApiError::new(FaultCode::Conflict, format!("{subject} exists")).with_hint("change it instead")
 }
 
 /// The site replaces a limit as a whole. A request without one creates a new account unlimited.
@@ -131,6 +144,12 @@ pub(crate) async fn set_lend_rule(request: &mut ApiRequest) -> ApiResult<Respons
         weight: parameters.get_with("weight", count)?,
         ..LendRuleRequest::default()
     };
+    if parameters.flag("new")? {
+        let rules = read_lend_rules(&mut request.session.client).await?;
+        if rules.iter().any(|row| row.rule.to == change.to && row.rule.class == change.class) {
+            return Err(exists("a rule for this peer and this model"));
+        }
+    }
     let guests = request.session.client.call(rpc::LendSet, &change).await?.guests;
     let recalls = guests.iter().map(|it| format!("{} of {} is recalled", it.name, it.home));
     Ok(response::done_with(recalls.collect()))

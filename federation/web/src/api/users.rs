@@ -215,6 +215,10 @@ fn identity(parameters: &Parameters) -> ApiResult<Option<OpenIdIdentity>> {
 }
 
 fn accounts(text: &str) -> Result<Vec<AccountId>, String> {
+    // A viewer without accounts reads those of all tenants, which must not happen by mistake.
+    if text.trim_matches([',', ' ']).is_empty() {
+        return Err("name accounts, or write `none`".into());
+    }
     let mut accounts = Vec::new();
     for name in text.split([',', ' ']).filter(|name| !name.is_empty() && text != "none") {
         let account = AccountId::new(name).map_err(|error| error.to_string())?;

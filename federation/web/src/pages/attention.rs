@@ -6,7 +6,7 @@ use federation_client::documents::{CellStyle, gpu, job, site};
 use specs::job::files::size_text;
 use specs::unit::Timestamp;
 use specs::wire::client::{
-    GpuFitness, GpuView, JobView, PeerOverview, QuotaView, SiteOverview, StoreView,
+    FailedCheck, GpuFitness, GpuView, JobView, PeerOverview, QuotaView, SiteOverview, StoreView,
 };
 
 use super::accounts::is_at_quota;
@@ -84,6 +84,13 @@ impl AttentionList {
             self.add(badge, unfit.node.to_string(), format!("/nodes/{}", unfit.node), &reason);
         }
         self.add_rest(site.unfit_node_count, nodes.len(), "unfit node", link);
+    }
+
+    pub(super) fn add_failed_check(&mut self, check: &FailedCheck) {
+        let FailedCheck { first_node, finding, node_count } = check;
+        let name = format!("{} on {}", finding.check(), counted(*node_count, "node"));
+        let reason = format!("{}; {}", finding.detail, finding.advice);
+        self.add(badge("faulty", "check failed"), name, format!("/nodes/{first_node}"), &reason);
     }
 
     pub(super) fn add_testing(&mut self, site: &SiteOverview, limit: usize) {

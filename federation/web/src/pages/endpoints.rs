@@ -87,7 +87,7 @@ fn endpoint_row(request: &PageRequest, mut view: EndpointView) -> EndpointRow {
 }
 
 pub(super) fn audience_text(view: &EndpointView) -> String {
-    let Some(share) = &view.share else { return "only the submitter".into() };
+    let Some(share) = &view.share else { return "its submitter only".into() };
     format!("{} and {}", share.submitter, share.audience.text(&view.endpoint.account))
 }
 

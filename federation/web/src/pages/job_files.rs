@@ -1,5 +1,7 @@
 //! The files on a job's page.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use askama::Template;
 use askama::filters::HtmlSafe;
 use federation_client::documents::job_files::{StoredFile, state_rows};
@@ -53,6 +55,8 @@ pub(super) struct FileListing {
     images: Vec<FileRow>,
     texts: Vec<FileRow>,
     further: usize,
+    /// Changes with the results, so that an open page loads its previews again.
+    version: u64,
 }
 
 #[derive(Clone)]
@@ -119,7 +123,9 @@ async fn listing(request: &mut PageRequest, view: &JobFilesView) -> ApiResult<Fi
     let stored = Box::pin(files::list::read(&mut client, &id, false, Some(STORE_SPAN))).await;
     let mut results = stored.map_err(ApiError::from)?.files;
     results.retain(|file| file.kind == "result");
+    let folders = Vec::from_iter(view.all_results().map(|part| part.folder.encode()));
     let listing = FileListing {
+        version: BuildHasherDefault::<DefaultHasher>::default().hash_one(folders),
         rows: results
             .iter()
             .take(FILES_LISTED)

@@ -49,7 +49,7 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
 }
 
 fn add_rule() -> Action {
-    Action::new("add-rule", "Add a rule", ROUTE.into(), EFFECT)
+    Action::new("add-rule", "Add a rule", link(ROUTE, &[("new", "true")]), EFFECT)
         .with(DialogField::text("peer", "Peer", "").such_as("all peers"))
         .with(DialogField::text("model", "GPU model", "").such_as("all models"))
         .with(DialogField::text("gpus", "Most GPUs that are lent", "").required())

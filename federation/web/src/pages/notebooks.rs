@@ -20,11 +20,14 @@ use crate::widgets::text::{Moment, counted, duration, moment, plain_output};
 
 /// Most notebooks whose jobs one page asks about.
 const EXPLAINED_MAX: usize = 10;
+const OTHERS_MAX: usize = 200;
 
 #[derive(Template)]
 #[template(path = "notebooks.html")]
 struct NotebooksPage {
     cards: Vec<NotebookCard>,
+    /// For an admin, the notebooks of other users that have not stopped.
+    others: Vec<NotebookView>,
     may_start: bool,
     has_addresses: bool,
     default_account: String,
@@ -51,6 +54,8 @@ struct NotebookCard {
 
 pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     let mut views = notebook::list(request.client()).await?;
+    let others = views.notebooks.iter().filter(|view| !view.is_own && view.is_active);
+    let others = others.take(OTHERS_MAX).cloned().collect();
     views.notebooks.retain(|view| view.is_own);
     views.notebooks.sort_by_key(|view| std::cmp::Reverse(view.job));
     let mut cards = Vec::from_iter(views.notebooks.into_iter().map(|view| card(request, view)));
@@ -62,6 +67,7 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     }
     let page = NotebooksPage {
         cards,
+        others,
         may_start: request.may_call(Method::JobSubmit),
         has_addresses: request.server.apps_domain.is_some(),
         default_account: request.user.accounts.first().map(ToString::to_string).unwrap_or_default(),

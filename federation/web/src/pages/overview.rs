@@ -70,6 +70,7 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     let views = accounts::read(request).await?;
     let mut own = None;
     if !is_tenant {
+        site.failed_checks.iter().for_each(|check| attention.add_failed_check(check));
         attention.add_blocked(&views, ACCOUNTS_LISTED);
         add_refusals(request, &mut attention).await?;
     }

@@ -67,6 +67,11 @@ impl PeerTable {
         table
     }
 
+    /// True if the plots would not fit on one screen below the table.
+    pub(super) fn is_long(&self) -> bool {
+        self.rows.len() > 6
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }

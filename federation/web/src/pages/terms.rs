@@ -17,8 +17,12 @@ const PRICE_EFFECT: &str =
     "It includes energy, and applies to attempts that are placed from now on.";
 
 pub(super) fn add_account() -> Action {
-    let action =
-        Action::new("add-account", "Add an account", "/api/v1/quotas".into(), QUOTA_EFFECT);
+    let action = Action::new(
+        "add-account",
+        "Add an account",
+        "/api/v1/quotas?new=true".into(),
+        QUOTA_EFFECT,
+    );
     with_limits(
         action.with(DialogField::text("account", "Account name", "").such_as("acme").required()),
         None,

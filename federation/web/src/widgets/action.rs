@@ -58,8 +58,8 @@ impl Action {
     }
 
     pub(crate) fn delete_files(job: JobId, name: &str) -> Self {
-        let effect =
-            "Its results, checkpoints, uploads and stored logs are deleted. This cannot be undone.";
+        let effect = "Its results, checkpoints, uploads and stored logs are deleted. This cannot be undone. \
+            Identical uploads are stored once, so other jobs that have ended lose them too.";
         let route = format!("/api/v1/jobs/{job}/remove-files");
         let action = Self::new(format!("delete-{job}"), "Delete files", route, effect);
         let command = format!("federation job files rm {job}");

@@ -45,6 +45,6 @@ impl DialogField {
     }
 
     pub(crate) fn required(self) -> Self {
-        Self { is_required: true, ..self.always() }
+        Self { is_required: true, ..self }
     }
 }

@@ -9,7 +9,7 @@ use super::node::NodeView;
 use super::site::SiteView;
 use crate::codec::Blob;
 use crate::id::{AccountId, GpuClass, GpuIndex, JobId, NodeId, SiteId};
-use crate::wire::node::{NodeOutage, NodeState};
+use crate::wire::node::{NodeFinding, NodeOutage, NodeState};
 
 crate::enumeration! {
     /// The states of jobs, as few as a filter needs.
@@ -166,6 +166,15 @@ crate::message! {
         11 => node_count: u32,
         12 => map: Vec<MapNode>,
         13 => found_nodes: Vec<NodeId>,
+        2000 => failed_checks: Vec<FailedCheck>,
+    }
+
+    /// A check of the machine that nodes in service fail, so that some jobs cannot run there.
+    pub struct FailedCheck {
+        1 => first_node: NodeId,
+        /// That of the first node.
+        2 => finding: NodeFinding,
+        3 => node_count: u32,
     }
 
     pub struct NodeQuery {
