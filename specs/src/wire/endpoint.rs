@@ -87,7 +87,7 @@ crate::message! {
         2001 => has_own_job: bool,
     }
 
-    /// Who may open a submitter's jobs at an address in a browser. The default is nobody.
+    /// The users that may open a submitter's jobs at an address in a browser; none by default.
     #[derive(Default)]
     pub struct Audience {
         /// The users of the endpoint's account, and of the accounts above it.

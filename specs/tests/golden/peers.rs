@@ -13,8 +13,8 @@ use specs::wire::rotation::FormerRevisions;
 
 use super::health::signed_proof;
 use super::values::{
-    capacity, class, country, endpoint, facts, job, link_error, needs, node, outcome, site,
-    site_probed, spec, telling_capacity,
+    capacity, class, country, endpoint, facts, job, link_error, needs, node, outcome, site, spec,
+    telling_capacity,
 };
 use super::{Sample, files, images, lending, sample, signals};
 
@@ -317,5 +317,23 @@ pub(crate) fn platform_need() -> PlatformNeed {
         inferred_from: "the file bin/train".into(),
         failed: vec!["arm64".into()],
         failure: "`./train` is built for amd64".into(),
+    }
+}
+
+fn site_probed() -> client::SiteProbed {
+    client::SiteProbed {
+        site: site("giga"),
+        to: vec![dialled()],
+        from: vec![dialled()],
+        is_linked: true,
+        round_trip_micros: 30_400,
+        packet_bytes: 1_452,
+        lost_permille: 2,
+        rate_to: 90_000_000,
+        rate_from: 80_000_000,
+        clock_ahead: Some(Millis(12)),
+        clock_behind: Some(Millis(13)),
+        error: "it is of an earlier release".to_owned(),
+        unfinished: true,
     }
 }

@@ -880,24 +880,6 @@ pub(crate) fn link_error() -> client::LinkError {
     }
 }
 
-pub(crate) fn site_probed() -> client::SiteProbed {
-    client::SiteProbed {
-        site: site("giga"),
-        to: vec![peers::dialled()],
-        from: vec![peers::dialled()],
-        is_linked: true,
-        round_trip_micros: 30_400,
-        packet_bytes: 1_452,
-        lost_permille: 2,
-        rate_to: 90_000_000,
-        rate_from: 80_000_000,
-        clock_ahead: Some(Millis(12)),
-        clock_behind: Some(Millis(13)),
-        error: "it is of an earlier release".to_owned(),
-        unfinished: true,
-    }
-}
-
 fn unreached() -> agent::UnreachedController {
     let controller = Some(ControllerId(2));
     agent::UnreachedController { address: "c1:7000".into(), silence: Millis(700), controller }

@@ -277,6 +277,7 @@ async fn anonymous_caller_may_only_request_a_certificate() {
         if matches!(
             method,
             Method::JoinRedeem
+                | Method::JoinListed
                 | Method::EnrolRedeem
                 | Method::NodeRoutes
                 | Method::CertificateRenew

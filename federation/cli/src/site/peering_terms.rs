@@ -61,7 +61,7 @@ mod tests {
     use crate::controller::args::parse_lend;
 
     #[test]
-    fn peer_gets_its_own_rules_before_those_for_all() {
+    fn rules_for_a_peer_precede_the_rules_for_all() {
         let [porto, paris] = ["porto", "paris"].map(|name| name.parse::<SiteId>().unwrap());
         let ban = LendRule { to: Some(porto.clone()), ..parse_lend("all=0").unwrap() };
         let rules = [ban, parse_lend("b200=0").unwrap(), parse_lend("all=8").unwrap()];

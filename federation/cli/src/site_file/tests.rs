@@ -131,7 +131,7 @@ fn last_lasting_administrator_stays() {
 }
 
 #[test]
-fn what_the_site_would_refuse_is_found_with_its_field() {
+fn a_change_that_the_site_would_refuse_is_found_with_its_field() {
     let provider = "issuer: 'https://id.example.org', clientId: x";
     for (file, expected) in [
         ("accounts: {a: {limits: {all: {max: 2, guaranteed: 4}}}}", "`accounts.a`: 4 GPUs cannot"),

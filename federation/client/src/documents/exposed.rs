@@ -31,7 +31,7 @@ document! {
 }
 
 document! {
-    /// Who may open a submitter's jobs at an address.
+    /// The users that may open a submitter's jobs at an address.
     pub struct ShareDocument(view: &ShareView) {
         submitter: String = view.submitter.to_string(),
         /// The users of the endpoint's account, and of the accounts above it.

@@ -34,7 +34,7 @@ pub struct MissingUsage {
     entries: u64,
     /// The peers whose batches it has yet to fetch.
     peers: Vec<String>,
-    /// Those of them that are no longer joined.
+    /// The peers among them that are no longer joined.
     departed: Vec<String>,
 }
 

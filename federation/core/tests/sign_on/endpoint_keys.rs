@@ -51,8 +51,10 @@ fn add_key(lab: &mut Lab, creator: KeyId) -> KeyId {
 
 fn add_pass(lab: &mut Lab, creator: KeyId) -> KeyId {
     let command = AddEndpointKey { is_pass: true, ttl: Some(PASS_SPAN), ..addition(lab, creator) };
-    assert_eq!(commit(lab, &command), Reply::Done);
-    command.key
+    let key = command.key;
+    let reply = send(lab, creator, Method::ExposedSignIn, Command::AddEndpointKey(command));
+    assert_eq!(reply, Reply::Done);
+    key
 }
 
 fn remove(lab: &mut Lab, sender: KeyId, key: KeyId) -> Reply {

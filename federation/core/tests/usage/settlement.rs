@@ -29,10 +29,11 @@ impl Lending {
         let command = SetPeering { peer: host.clone(), stage, deadline: None };
         self.home.apply(Command::SetPeering(command));
         for _ in 0..100 {
-            if self.host.state.peers.contains(&home) {
+            if self.host.state.peers.contains(&home) && stage != PeeringStage::Forced {
                 self.host.report_to(&mut self.home);
             }
-            if self.home.state.peers.contains(&host) {
+            let is_heard = self.host.state.peering(&home).stage != PeeringStage::Forced;
+            if self.home.state.peers.contains(&host) && is_heard {
                 self.home.report_to(&mut self.host);
             }
             self.pass(Millis(1_000));

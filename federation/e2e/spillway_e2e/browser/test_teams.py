@@ -19,7 +19,7 @@ from spillway_e2e.harness import Site
 # It ends in its second attempt, with the lines of both.
 TRAINING = """mkdir -p ckpt; echo attempt >>ckpt/lines; cp ckpt/lines result.txt
 test "$(wc -l <ckpt/lines)" = 2 && exit
-trap 'exit 143' TERM; echo started; sleep 600 & wait"""
+touch "$SPILLWAY_CHECKPOINT_FILE"; trap 'exit 143' TERM; echo started; sleep 600 & wait"""
 SCRIPT = "<script>fetch('/api/v1/tokens?name=stolen', {method: 'POST'}); document.title = 'ran'</script>"
 
 

@@ -59,7 +59,7 @@ struct JobPage<'a> {
     failed_task: u32,
     /// The origin of an exposed job that has not ended.
     address: Option<String>,
-    /// Who may open that address.
+    /// The users that may open that address.
     audience: String,
     share: Option<Action>,
     /// Absent before the first attempt.

@@ -71,7 +71,7 @@ crate::message! {
         /// On the first page: the peers whose batches of the period a restore may have lost. Each
         /// also counts in `missing`, for clients of earlier releases.
         340 => awaited_peers: Vec<SiteId>,
-        /// Those of them whose peering has ended, so that nothing is fetched.
+        /// The peers among them whose peering has ended, so that nothing is fetched.
         2000 => departed_peers: Vec<SiteId>,
     }
 

@@ -9,7 +9,7 @@ use specs::wire::client::{AcceptPeerCountry, JobState};
 use super::lab::{Lab, MINUTE, on_one_node, site};
 
 fn bound_to(countries: &[&str]) -> JobSpec {
-    let mut spec = on_one_node(1);
+    let mut spec = JobSpec { retries: 1, ..on_one_node(1) };
     spec.placement.residency = countries.iter().map(|it| it.parse().unwrap()).collect();
     spec
 }

@@ -42,7 +42,7 @@ impl Lab {
         let mut homes = Vec::new();
         for name in names {
             let mut home = Site::builder(name).version(version).build();
-            home.join("giga");
+            home.join_in("giga", "DE");
             host.join(name);
             homes.push(home);
         }

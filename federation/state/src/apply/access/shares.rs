@@ -7,7 +7,6 @@ use specs::id::EndpointLabel;
 use specs::wire::client::UserRole;
 use specs::wire::endpoint::SHARED_USERS_MAX;
 
-use super::users;
 use crate::command::{Reply, ShareEndpoint};
 use crate::rules::access::principal_by_name;
 use crate::rules::shares::{active_share, has_active_job, is_colleague};
@@ -43,7 +42,8 @@ pub(crate) fn forget_ended(state: &mut State, label: &EndpointLabel) {
 /// An admin may end the share of another user, but not widen it.
 fn check_user(state: &State, command: &ShareEndpoint) -> Result<(), Fault> {
     let ShareEndpoint { endpoint, user, audience } = command;
-    let principal = principal_by_name(state, user).ok_or_else(|| users::no_user(user))?;
+    let principal = principal_by_name(state, user)
+        .ok_or_else(|| Fault::new(FaultCode::NotFound, format!("there is no user {user}")))?;
     let label = endpoint.label();
     if audience.is_empty() && principal.role == UserRole::Admin {
         return Ok(());
