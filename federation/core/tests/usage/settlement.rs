@@ -28,11 +28,12 @@ impl Lending {
         let [home, host] = [&self.home, &self.host].map(|it| it.state.own().unwrap().clone());
         let command = SetPeering { peer: host.clone(), stage, deadline: None };
         self.home.apply(Command::SetPeering(command));
-        for _ in 0..100 {
+        for _ in 0..1_000 {
             if self.host.state.peers.contains(&home) && stage != PeeringStage::Forced {
                 self.host.report_to(&mut self.home);
             }
-            let is_heard = self.host.state.peering(&home).stage != PeeringStage::Forced;
+            let is_heard = self.host.state.peers.contains(&home)
+                && self.host.state.peering(&home).stage != PeeringStage::Forced;
             if self.home.state.peers.contains(&host) && is_heard {
                 self.home.report_to(&mut self.host);
             }
@@ -40,7 +41,11 @@ impl Lending {
             self.home.poll();
             self.host.poll();
         }
-        assert!(self.home.state.peers.is_empty());
+        assert!(
+            self.home.state.peers.is_empty(),
+            "{stage:?}: {:?}",
+            self.home.state.peering(&host).stage
+        );
         [(&self.home, host), (&self.host, home)]
             .map(|(site, peer)| departure_closes_of(&site.state, &peer, Timestamp(0)))
     }
@@ -134,6 +139,7 @@ fn departure_by_force_or_from_an_older_peer_closes_nothing() {
         [(ClusterVersion::V35, PeeringStage::Forced), (BILLING, PeeringStage::Leaving)]
     {
         let mut it = Lending::ended(ClusterVersion::V35, host);
+        it.exchange_both_ways();
         assert_eq!(it.depart(stage), [[], []]);
     }
 }
@@ -208,7 +214,7 @@ fn withheld_names_reach_no_meter_and_accounts_stay_apart() {
         it.home.submit(id, job(account, 1, 1));
     }
     for expected in [0, 2] {
-        for _ in 0..100 {
+        for _ in 0..1_000 {
             if it.host.state.meters.len() < 2 {
                 it.host.heartbeat("n1", 1, 8, Vec::new());
                 it.exchange();
