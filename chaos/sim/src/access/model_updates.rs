@@ -2,6 +2,7 @@
 
 use federation_core::{Command, SignIn};
 use specs::id::{AccountId, KeyId, NodeId, UserId};
+use specs::version::ClusterVersion;
 use specs::wire::client::UserSet;
 
 use super::world::AccessWorld;
@@ -55,8 +56,11 @@ impl AccessWorld {
                 Command::RevokeNode(it) => self.lose_node_keys(&it.node),
                 Command::RemoveNode(it) => self.lose_node_keys(&it.node),
                 Command::RecoverFromRollback(_) => {
+                    let keeps_new_admin = commit.after.version >= ClusterVersion::V35;
                     let admission = match self.model.admission {
                         Admission::All | Admission::Admins => Admission::Admins,
+                        // The admin that was created after the restore stays admitted.
+                        kept @ Admission::NewAdmin(_) if keeps_new_admin => kept,
                         Admission::NewAdmin(_) => Admission::NewAdmin(None),
                     };
                     self.model.begin_recovery(admission);

@@ -83,9 +83,9 @@ fn doctor_names_a_corrected_country_until_it_is_accepted() {
     zurich.joins(&berlin);
     assert!(zurich.run(&["site", "set", "--country=UK"]).err.contains("GB"));
     zurich.run(&["site", "set", "--country=CH"]).success();
-    let advice = "site accept zurich --country CH";
-    await_that("berlin knows", PATIENCE, || berlin.run(&["doctor"]).out.contains(advice));
+    let finding = "zurich has changed from DE to CH";
+    await_that("berlin knows", PATIENCE, || berlin.run(&["doctor"]).out.contains(finding));
     berlin.run(&["site", "accept", "zurich", "--country=FR"]).refused(5, "conflict");
     join(&berlin, &text_of(&[&berlin, &zurich])).success();
-    assert!(!berlin.run(&["doctor"]).out.contains(advice));
+    assert!(!berlin.run(&["doctor"]).out.contains(finding));
 }
