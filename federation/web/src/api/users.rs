@@ -16,7 +16,8 @@ use specs::text::error_chain;
 use specs::unit::Millis;
 use specs::wire::client::{
     AccountList, AuditEntry, AuditList, Empty, OpenIdIdentity, SsoSettings, TokenRegistered,
-    TokenRequest, UserAdd, UserList, UserRemove, UserSet, UserToken, UserView, provider_name,
+    TokenRequest, UserAdd, UserList, UserRemove, UserSet, UserToken, UserView, UserViews,
+    provider_name,
 };
 use specs::wire::method::{Method, rpc};
 
@@ -53,19 +54,24 @@ pub(crate) struct RefusedSignIn {
 }
 
 pub(crate) async fn read_users(client: &mut Client) -> ApiResult<Vec<UserView>> {
+    Ok(read_all_pages(client).await?.users)
+}
+
+async fn read_all_pages(client: &mut Client) -> ApiResult<UserViews> {
     let mut users: Vec<UserView> = Vec::new();
     loop {
         let query = UserList { user: None, after: users.last().map(|view| view.user.clone()) };
         let page = client.call(rpc::UserList, &query).await?;
         users.extend(page.users);
         if !page.has_more {
-            return Ok(users);
+            return Ok(UserViews { users, ..page });
         }
     }
 }
 
 pub(crate) async fn list(request: &mut ApiRequest) -> ApiResult<Response> {
-    Ok(response::list(&read_users(&mut request.session.client).await?, None))
+    let views = read_all_pages(&mut request.session.client).await?;
+    Ok(response::list(&views.users, Some(views.revision)))
 }
 
 pub(crate) async fn add(request: &mut ApiRequest) -> ApiResult<Response> {
