@@ -2,7 +2,7 @@
 # How many jobs a second that end at once: a real Slurm cluster, then a Spillway site, each with one controller and four nodes of
 # eight GPUs. All jobs wait while the nodes are closed; the time runs from when they open until none is left.
 #
-#   short-jobs.sh [--output] [--isolated] BIN_DIR [THOUSANDS]      as root; the packages are those of slurm.sh
+#   short-jobs.sh [--output] [--isolated] [--no-slurm] BIN_DIR [THOUSANDS]      as root; the packages are those of slurm.sh
 #
 # With --output, each job prints one line, and the Spillway site has its built-in store.
 # With --isolated, Spillway runs the jobs in sandboxes. JOB_NETWORKS=shared gives them no networks of their own.
@@ -16,6 +16,10 @@ if [[ ${1:-} == --output ]]; then
 fi
 if [[ ${1:-} == --isolated ]]; then
     export SHORT_JOBS_RUN_AS=pool
+    shift
+fi
+if [[ ${1:-} == --no-slurm ]]; then
+    export SHORT_JOBS_SLURM=no
     shift
 fi
 bin=$(realpath "$1")
@@ -96,7 +100,9 @@ JOB
     ((ended == thousands * 1000)) || echo "only $ended of them were submitted and finished" >&2
 }
 
-if hash slurmctld slurmdbd slurmrestd mariadbd 2>/dev/null; then
+if [[ ${SHORT_JOBS_SLURM:-} == no ]]; then
+    echo "Slurm     skipped"
+elif hash slurmctld slurmdbd slurmrestd mariadbd 2>/dev/null; then
     measure_slurm
 else
     echo "Slurm     skipped: .ci/install slurm installs it"

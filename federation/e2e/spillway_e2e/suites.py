@@ -158,6 +158,7 @@ SUITES = {
     "bench-sessions": Suite(Kind.SCRIPT, "benchmarks.sessions", [*SLOW_LINK, Program("curl")]),
     "bench-shutdown": isolated(Kind.SCRIPT, "benchmarks.shutdown", TRAINERS),
     "bench-start-latency": Suite(Kind.SCRIPT, "benchmarks.start_latency", [Root()]),
+    "bench-speed": Suite(Kind.SCRIPT, "benchmarks.speed", SLOW_LINK),
     "bench-throughput": Suite(Kind.SCRIPT, "benchmarks.throughput", [*SLOW_LINK, *programs("openssl rclone")]),
     "bench-usage": Suite(Kind.SCRIPT, "benchmarks.usage"),
     "screenshot": Suite(Kind.BROWSER_SCRIPT, "browser.screenshot", BROWSER),

@@ -6,12 +6,14 @@ Usage: run BIN_DIR bench-endpoints [--seconds N]
 import argparse
 import statistics
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
+from pathlib import Path
 
 from spillway_e2e.browser.sites import WebServer, running_site
 from spillway_e2e.endpoints.lab import SERVER, Address, address_of
-from spillway_e2e.harness import NODE_FLAGS, HarnessError, free_address
+from spillway_e2e.harness import NODE_FLAGS, HarnessError, built_programs, free_address
 
 DOWNLOAD_MIB = 256
 
@@ -42,22 +44,30 @@ def measure_requests(address: Address, clients: int, seconds: float) -> str:
 
 def measure_download(address: Address) -> str:
     begun = time.perf_counter()
-    address.fetch(f"/bytes?{DOWNLOAD_MIB << 20}")
+    address.drain(f"/bytes?{DOWNLOAD_MIB << 20}")
     return f"{DOWNLOAD_MIB / (time.perf_counter() - begun):.0f} MiB/s"
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=10, help="the duration of each measurement")
-    seconds = parser.parse_args().seconds
-    with running_site("berlin") as site:
+@contextmanager
+def exposed_server(programs: Path) -> Iterator[Address]:
+    """The gateway's address of a job at a new site."""
+    with running_site("berlin", programs=programs) as site:
         site.add_node("n1", *NODE_FLAGS)
         site.start_store("--max=1Gi", f"--listen={free_address()}")
         site.wait_for_store()
         WebServer.shared(site)
         job = site.run("job", "run", "-o", "name", "--expose=bench", "--ready=/health", "--", *SERVER).strip()
         site.run("job", "ready", job)
-        gateway = address_of(site, job, "bench")
+        yield address_of(site, job, "bench")
+        site.run("job", "cancel", job)
+        site.call("job", "wait", job)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seconds", type=float, default=10, help="the duration of each measurement")
+    seconds = parser.parse_args().seconds
+    with exposed_server(built_programs()) as gateway:
         begun = time.perf_counter()
         port = gateway.fetch().json()["port"]
         print(f"the first request, which opens the session: {(time.perf_counter() - begun) * 1_000:.0f} ms")
@@ -65,8 +75,6 @@ def main() -> None:
             for clients in [1, 16]:
                 print(f"{name}, {clients} at a time: {measure_requests(address, clients, seconds)}")
             print(f"{name}, a download: {measure_download(address)}")
-        site.run("job", "cancel", job)
-        site.call("job", "wait", job)
 
 
 if __name__ == "__main__":

@@ -53,6 +53,14 @@ class Address:
         with closing(self.open(path, body, headers)) as response:
             return Answer(response.status, response.headers, response.read())
 
+    def drain(self, path: str) -> None:
+        """Reads a large answer without keeping it."""
+        buffer = bytearray(1 << 20)
+        with closing(self.open(path)) as response:
+            while response.readinto(buffer):
+                pass
+            assert response.status == 200 and response.length == 0, "the answer is not complete"
+
     def web_socket(self, headers: Mapping[str, str] | None = None) -> tuple[int, socket.socket]:
         """The status of an upgrade, and the connection, which echoes bytes."""
         connection = self.connect()
