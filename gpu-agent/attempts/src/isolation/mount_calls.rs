@@ -121,8 +121,18 @@ pub(super) fn bind(source: &Path, target: &Path) -> io::Result<()> {
     if !target.exists() {
         create_like(source, target).map_err(|error| failed(target, error))?;
     }
+    bind_on_existing(source, target)
+}
+
+pub(super) fn bind_on_existing(source: &Path, target: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
     mount(Some(source), target, None::<&str>, flags, None::<&str>)
+        .map_err(|error| failed(target, error.into()))
+}
+
+/// Moves a mount with the mounts below it. Binding it would copy each of them.
+pub(super) fn move_mount(source: &Path, target: &Path) -> io::Result<()> {
+    mount(Some(source), target, None::<&str>, MsFlags::MS_MOVE, None::<&str>)
         .map_err(|error| failed(target, error.into()))
 }
 

@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::Path;
 
-use super::mount_calls::bind;
+use super::mount_calls::{bind, bind_on_existing, cover, move_mount};
 use super::user::JobUser;
 
 pub(super) const ETC: &str = "/etc";
@@ -36,6 +36,8 @@ impl UserDatabases {
     /// The calling thread needs its own mount namespace with a private `/run`.
     pub(super) fn mount() -> io::Result<Self> {
         let staging = Path::new(STAGING);
+        fs::create_dir(staging)?;
+        cover(staging)?;
         bind(Path::new(ETC), &staging.join(NODE_ETC))?;
         let passwd = DatabaseCopy::create(PASSWD, &staging.join("passwd"))?;
         let group = DatabaseCopy::create(GROUP, &staging.join("group"))?;
@@ -48,7 +50,7 @@ impl UserDatabases {
                 other => other?,
             }
         }
-        bind(staging, Path::new(ETC))?;
+        move_mount(staging, Path::new(ETC))?;
         Ok(Self { passwd, group })
     }
 
@@ -86,7 +88,8 @@ fn add_entry(entry: &DirEntry, staging: &Path) -> io::Result<()> {
     let path = staging.join(entry.file_name());
     let kind = entry.file_type()?;
     if kind.is_dir() {
-        return bind(&entry.path(), &path);
+        fs::create_dir(&path)?;
+        return bind_on_existing(&entry.path(), &path);
     }
     if kind.is_symlink() {
         return symlink(fs::read_link(entry.path())?, path);

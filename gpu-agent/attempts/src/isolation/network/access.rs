@@ -25,7 +25,7 @@ pub(super) struct AccessList {
     pub(super) closed: Vec<FilterTarget>,
 }
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct FilterTarget {
     pub(super) addresses: AddressRange,
     pub(super) ports: Option<RangeInclusive<u16>>,

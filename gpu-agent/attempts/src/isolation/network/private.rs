@@ -41,6 +41,8 @@ pub(super) struct PrivateNetwork {
     node_ports: Vec<RangeInclusive<u16>>,
     /// The job's listeners on those ports.
     shadowing: Vec<JobListener>,
+    /// The targets in the chain `closed`, which rarely change. None while it refuses everything.
+    closed: Option<Vec<FilterTarget>>,
     pub(super) link: VethLink,
 }
 
@@ -76,6 +78,7 @@ impl PrivateNetwork {
             published: BTreeMap::new(),
             node_ports: Vec::new(),
             shadowing: Vec::new(),
+            closed: None,
             link,
         })
     }
@@ -90,16 +93,26 @@ impl PrivateNetwork {
         local.extend(
             self.relays.iter().map(|it| FilterTarget::port(it.server, DNS_PORT).rule().accept()),
         );
-        let with_ports = access.allowed.iter().filter(|target| target.ports.is_some());
-        local.extend(with_ports.map(|target| target.rule().goto("to-node")));
+        local.push(rule().goto("services"));
 
-        let allowed = access.allowed.iter().map(|target| target.rule().accept());
-        let closed = access.closed.iter().map(|target| target.rule().goto("refuse"));
-        self.job_table.replace(&[
+        // Each job of the account is among these, and loading rules delays the start of an attempt.
+        let services = access.allowed.iter().filter(|target| target.ports.is_some());
+        let hosts = access.allowed.iter().filter(|target| target.ports.is_none());
+        let mut outgoing = Vec::from_iter(hosts.map(|target| target.rule().accept()));
+        outgoing.extend([rule().jump("services"), rule().goto("closed")]);
+        let mut chains = vec![
             Chain::new("local", local),
-            Chain::new("outgoing", allowed.chain(closed)),
-            Chain::new("incoming", incoming.chain(rejection())),
-        ])
+            Chain::new("services", services.map(|target| target.rule().goto("to-service"))),
+            Chain::new("outgoing", outgoing),
+            Chain::new("assigned", incoming),
+        ];
+        if self.closed.as_ref() != Some(&access.closed) {
+            let closed = access.closed.iter().map(|target| target.rule().goto("refuse"));
+            chains.push(Chain::new("closed", closed));
+        }
+        self.job_table.replace(&chains)?;
+        self.closed = Some(access.closed.clone());
+        Ok(())
     }
 
     /// True if no socket of a job is left, not even in `TIME_WAIT`.
@@ -220,6 +233,7 @@ fn job_chains(link: &VethLink) -> Vec<Chain> {
     output.push(rule().state(NEW).goto("outgoing"));
     let input = rule().input_interface(JOB_INTERFACE).state(NEW).goto("incoming");
     let source = link.transit.iter().map(|it| rule().output_interface(JOB_INTERFACE).snat(*it));
+    let to_node = rule().output_interface(LOOPBACK).set_connection_mark(TO_NODE_MARK);
     vec![
         Chain::new("output", output).at(Hook::REROUTE),
         Chain::new("input", [input]).at(Hook::INPUT),
@@ -227,9 +241,12 @@ fn job_chains(link: &VethLink) -> Vec<Chain> {
         Chain::new("published", []).at(Hook::INCOMING_DNAT),
         Chain::new("local", []),
         Chain::new("shadowing", []),
-        Chain::new("to-node", [rule().set_connection_mark(TO_NODE_MARK).set_mark(TO_NODE_MARK)]),
+        Chain::new("services", []),
+        Chain::new("to-service", [to_node.set_mark(TO_NODE_MARK), rule().accept()]),
         Chain::new("outgoing", rejection()),
-        Chain::new("incoming", rejection()),
+        Chain::new("closed", rejection()),
+        Chain::new("incoming", [rule().jump("assigned"), rule().goto("refuse")]),
+        Chain::new("assigned", []),
         Chain::new("refuse", rejection()),
     ]
 }
