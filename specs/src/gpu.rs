@@ -165,7 +165,7 @@ crate::message! {
         /// The burn-in behind its proof. Absent without one, and from an agent of an earlier
         /// release.
         20 => passed: Option<ProofSummary>,
-        /// Present if and only if the orders requested it.
+        /// Present if the orders requested it, or if the node has no results yet.
         50 => earlier: Option<EarlierResults>,
     }
 

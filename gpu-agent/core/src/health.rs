@@ -669,12 +669,15 @@ impl Health {
         let sends_proof = matches!(state, GpuState::Healthy | GpuState::Suspect);
         let proof = gpu.proof.clone().filter(|_| sends_proof);
         let requests_permits = self.permits.is_some() && !gpu.is_withheld;
+        // The leader would otherwise request the history of each new node later, with all its results.
+        let is_new = self.is_asked && self.gpus.values().all(|gpu| gpu.results.is_empty());
         GpuReport {
             health: GpuHealth::new(index, state, why),
             due: gpu.needed_permit(self.now, self.policy).filter(|_| requests_permits),
             last: gpu.last.clone(),
             passed: proof.as_ref().and_then(|proof| gpu.proof_summary(self.now, proof)),
-            earlier: self.sends_history.then(|| results::before(&gpu.results, gpu.last.as_deref())),
+            earlier: (self.sends_history || is_new)
+                .then(|| results::before(&gpu.results, gpu.last.as_deref())),
             proof,
         }
     }
