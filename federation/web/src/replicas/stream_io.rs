@@ -16,6 +16,8 @@ use tokio::sync::mpsc;
 /// How long one side of a connection may take to close after the other. Then it is reset, which
 /// many servers log as an error.
 const CLOSE_SPAN: Millis = Millis(1_000);
+/// A read takes up to this many chunks, so that they reach the visitor in one write.
+const READ_CHUNKS: usize = 8;
 
 /// Data, or `None` for the server's `Eof`.
 type Received = io::Result<Option<Bytes>>;
@@ -24,14 +26,22 @@ pub(super) struct ChunkReader {
     chunks: mpsc::Receiver<Received>,
     /// `None` at the end.
     unread: Option<Bytes>,
+    /// It is returned after the data that preceded it.
+    error: Option<io::Error>,
 }
 
 pub(super) fn byte_stream(env: &Env, stream: SessionStream) -> Join<ChunkReader, DuplexStream> {
     stream.sender.narrow_window();
     let (writer, written) = tokio::io::duplex(CHUNK_BYTES);
-    let (to_reader, chunks) = mpsc::channel(1);
+    let (to_reader, chunks) = mpsc::channel(READ_CHUNKS);
     env.spawn(copy(env.clone(), stream, written, to_reader));
-    tokio::io::join(ChunkReader { chunks, unread: Some(Bytes::new()) }, writer)
+    tokio::io::join(ChunkReader::new(chunks), writer)
+}
+
+impl ChunkReader {
+    fn new(chunks: mpsc::Receiver<Received>) -> Self {
+        Self { chunks, unread: Some(Bytes::new()), error: None }
+    }
 }
 
 impl AsyncRead for ChunkReader {
@@ -40,15 +50,27 @@ impl AsyncRead for ChunkReader {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        while self.unread.as_ref().is_some_and(Bytes::is_empty) {
-            let received = ready!(self.chunks.poll_recv(context));
-            self.unread = received.unwrap_or_else(|| Err(io::ErrorKind::ConnectionReset.into()))?;
+        let filled_before = buffer.filled().len();
+        while self.error.is_none()
+            && let Some(unread) = &mut self.unread
+        {
+            buffer.put_slice(&unread.split_to(unread.len().min(buffer.remaining())));
+            if buffer.remaining() == 0 {
+                break;
+            }
+            let polled = self.chunks.poll_recv(context);
+            if polled.is_pending() && buffer.filled().len() > filled_before {
+                break;
+            }
+            match ready!(polled).unwrap_or_else(|| Err(io::ErrorKind::ConnectionReset.into())) {
+                Ok(chunk) => self.unread = chunk,
+                Err(error) => self.error = Some(error),
+            }
         }
-        if let Some(unread) = &mut self.unread {
-            let len = unread.len().min(buffer.remaining());
-            buffer.put_slice(&unread.split_to(len));
+        if buffer.filled().len() > filled_before {
+            return Poll::Ready(Ok(()));
         }
-        Poll::Ready(Ok(()))
+        Poll::Ready(self.error.take().map_or(Ok(()), Err))
     }
 }
 
@@ -104,7 +126,7 @@ mod tests {
         }
         drop(sender);
         let mut text = String::new();
-        ChunkReader { chunks, unread: Some(Bytes::new()) }.read_to_string(&mut text).await?;
+        ChunkReader::new(chunks).read_to_string(&mut text).await?;
         Ok(text)
     }
 
