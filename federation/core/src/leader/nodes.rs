@@ -6,6 +6,7 @@ pub(crate) mod burn_in_permits;
 pub(crate) mod checkpoints;
 mod condition;
 mod drain_deadlines;
+mod enrolment_wave;
 mod failed_gangs;
 pub(crate) mod features;
 mod health;
@@ -49,6 +50,7 @@ use super::suspicions::SuspicionTimes;
 use burn_in_permits::PendingBurnIns;
 use checkpoints::CheckpointTimes;
 use drain_deadlines::DrainDeadlines;
+use enrolment_wave::EnrolmentWave;
 use failed_gangs::FailedGangs;
 use report_interval::{is_settled, packet_span};
 use stalls::Stalls;
@@ -86,6 +88,7 @@ pub(crate) struct Nodes {
     arrival_at: Option<Instant>,
     /// Until then, the silence of nodes may be this leader's own fault.
     impaired_until: Option<Instant>,
+    wave: EnrolmentWave,
 }
 
 specs::collections! {
@@ -152,10 +155,11 @@ impl Nodes {
     }
 
     /// How long a node must have been silent to be suspected now.
-    fn suspicion_timeout(&self, now: Instant, terms: &Terms) -> Millis {
+    fn suspicion_timeout(&self, now: Instant, terms: &Terms, has_jobs: bool) -> Millis {
         let usual = terms.suspect_node_after;
         let is_impaired = self.impaired_until.is_some_and(|at| now.since(at) < usual);
-        if is_impaired { terms.node_lease.max(usual) } else { usual }
+        let may_be_queuing = self.wave.is_active(now) && !has_jobs;
+        if is_impaired || may_be_queuing { terms.node_lease.max(usual) } else { usual }
     }
 
     /// Suspects those of the silent nodes that have had their time to report.
@@ -165,11 +169,14 @@ impl Nodes {
             return Vec::new();
         }
         let is_catching_up = self.is_catching_up(clock, state);
-        let timeout = self.suspicion_timeout(clock.now, &terms);
         silent
             .iter()
             .filter(|id| !is_catching_up || self.get(id).is_some())
-            .filter(|id| clock.now.since(self.silent_since(id, clock.reign)) >= timeout)
+            .filter(|id| {
+                let has_jobs = state.leases_of(id).next().is_some();
+                let timeout = self.suspicion_timeout(clock.now, &terms, has_jobs);
+                clock.now.since(self.silent_since(id, clock.reign)) >= timeout
+            })
             .filter_map(|id| state.nodes.get(id))
             .filter(|node| node.suspicion.is_none())
             .take(SUSPICIONS_MAX)
@@ -253,6 +260,7 @@ impl Nodes {
 
         let mut commands = before_attempts(state, report, at, is_late);
         if report.incarnation > node.incarnation {
+            self.wave.handle_start(now);
             commands.extend(self.checkpoints.record_last(state, &report.node));
         }
         let readings = self.readings.handle_report(clock, state, report, &attempts);
@@ -386,6 +394,9 @@ impl Nodes {
         let terms = state.longest_terms();
         for node in self.liveness.follow(&state.nodes, reign) {
             self.forget(&node);
+        }
+        if self.burn_ins.is_busy() {
+            self.wave.handle_many_burn_ins(now);
         }
         let silent = match now.0.checked_sub(terms.suspect_node_after.0).map(Instant) {
             Some(until) => self.liveness.silent(until, |id| self.tracked.silent_since(id, reign)),

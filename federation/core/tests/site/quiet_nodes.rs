@@ -117,6 +117,22 @@ fn many_silent_nodes_are_suspected_over_several_checks() {
 }
 
 #[test]
+fn while_many_agents_start_only_a_silent_node_with_jobs_is_suspected() {
+    let mut site = quiet_site();
+    for name in (2..=40).map(|number| format!("n{number}")) {
+        site.enrol(&name);
+        let first = site.next_report(&name, 1, 2, Vec::new());
+        site.deliver(&first);
+    }
+    let mut suspected = Vec::new();
+    for _ in 0..20 {
+        pass_second(&mut site, false);
+        suspected.push(site.state.nodes.values().filter(|node| node.suspicion.is_some()).count());
+    }
+    assert_eq!([suspected[3], suspected[4], suspected[18], suspected[19]], [0, 1, 1, 40]);
+}
+
+#[test]
 fn packets_count_only_for_three_intervals() {
     assert_eq!(seconds_until_suspected(&mut quiet_site(), true), Some(35));
 }
