@@ -57,6 +57,8 @@ specs::message! {
         /// From a controller to a user: the addresses of all controllers. Empty from earlier
         /// releases.
         2000 => controllers: Vec<String>,
+        /// The listener's id of the connection, if it takes heartbeats beside QUIC.
+        2001 => heartbeat_id: Option<u64>,
     }
 
     /// The header that precedes the body of a request.

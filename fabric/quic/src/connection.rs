@@ -1,5 +1,6 @@
 //! A connection between two processes. Either end may call the other.
 
+pub(crate) mod heartbeat;
 pub(crate) mod renewal;
 pub(crate) mod serve;
 pub(crate) mod stream;
@@ -21,6 +22,7 @@ use specs::id::{CallId, UserId};
 use specs::unit::Millis;
 use specs::wire::method::{Method, Plane, RESPONSE_MAX};
 
+use crate::connection::heartbeat::Heartbeats;
 use crate::connection::stream::{Reader, Writer};
 use crate::env::Env;
 use crate::lane::{End, Lane};
@@ -88,6 +90,7 @@ struct ConnectionInner {
     dialed: bool,
     exporter: Exporter,
     controllers: Vec<String>,
+    heartbeats: Heartbeats,
     /// Falls with each block of a file.
     block_priority: AtomicI32,
 }
@@ -114,6 +117,7 @@ pub(crate) struct Facts {
     pub(crate) exporter: Exporter,
     /// From the welcome of a controller.
     pub(crate) controllers: Vec<String>,
+    pub(crate) heartbeats: Heartbeats,
 }
 
 impl fmt::Debug for Connection {
@@ -136,7 +140,8 @@ impl Eq for Connection {}
 
 impl Connection {
     pub(crate) fn new(env: Env, quinn: quinn::Connection, facts: Facts) -> Self {
-        let Facts { id, peer, peer_key, build, class, dialed, exporter, controllers } = facts;
+        let Facts { id, peer, peer_key, build, class, dialed, exporter, controllers, heartbeats } =
+            facts;
         Self {
             inner: Arc::new(ConnectionInner {
                 quinn,
@@ -149,6 +154,7 @@ impl Connection {
                 dialed,
                 exporter,
                 controllers,
+                heartbeats,
                 block_priority: AtomicI32::new(0),
             }),
         }
@@ -297,13 +303,7 @@ impl Connection {
     #[must_use]
     pub fn frames_received(&self) -> u64 {
         let frames = self.inner.quinn.stats().frame_rx;
-        frames.ping + frames.acks + frames.stream + frames.datagram
-    }
-
-    /// Sends a packet without content on a connection of the class [`SPARSE`](crate::pool::SPARSE).
-    /// Does nothing on other connections, which have keep-alives, and with earlier releases.
-    pub fn send_heartbeat(&self) {
-        let _ = self.inner.quinn.send_datagram(Bytes::new());
+        frames.ping + frames.acks + frames.stream + frames.datagram + self.heartbeats_received()
     }
 
     /// 32 bytes that only the two ends of this connection know, equal at both.

@@ -4,6 +4,7 @@ mod accept;
 pub(crate) mod address_cache;
 mod catch_up;
 pub(crate) mod tls;
+pub(crate) mod unfinished;
 
 use std::fmt;
 use std::io;
@@ -20,6 +21,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::released::REVOKED;
 use specs::unit::{Instant, Millis};
 
+use crate::connection::heartbeat::HeartbeatSocket;
 use crate::connection::serve::{self, Shared, Watch};
 use crate::connection::{CLOSED, Connection, close, describe};
 use crate::endpoint::address_cache::Names;
@@ -239,17 +241,19 @@ impl Endpoint {
         let address = config.listen;
         let socket = env.sockets.bind(address).map_err(|error| bind_error(address, error))?;
         let local_address = socket.local_addr().map_err(|error| bind_error(address, error))?;
+        let socket = HeartbeatSocket::new(socket);
         let secret = config.credentials.as_ref().and_then(|it| it.lasting_secret(env));
         let role = config.credentials.as_ref().map_or(Role::Anonymous, |it| it.identity().role());
         let quinn = quinn::Endpoint::new_with_abstract_socket(
             endpoint_config(env, secret, role),
             None,
-            socket,
+            socket.clone(),
             env.runtime.clone(),
         )
         .map_err(|error| bind_error(address, error))?;
         let shared = Arc::new(Shared {
             env: env.clone(),
+            socket,
             own: Arc::new(OwnCredentials::new(config.trust.clone())),
             trust: config.trust,
             service,
@@ -403,7 +407,7 @@ impl Endpoint {
     #[must_use]
     pub fn unfinished_from(&self, name: &str) -> Option<Instant> {
         let address = name.parse().ok().or_else(|| self.names().get(name))?;
-        self.inner.shared.unfinished_from(address.ip())
+        self.inner.shared.unfinished.lock().last_from(address.ip())
     }
 
     /// Closes all connections and accepts no more.

@@ -17,6 +17,7 @@ use crate::crypto::Crypto;
 use crate::env::memory::TransferMemory;
 
 mod bulkhead;
+mod coalescing;
 pub mod memory;
 mod powered;
 mod system;

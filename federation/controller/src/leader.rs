@@ -24,6 +24,7 @@ use crate::reachability::apps_addresses::AppsAddresses;
 use crate::reachability::peer_calls::{call_peer, keep_linked};
 use crate::reachability::peer_reports::ReportSender;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
+use crate::reachability::suspicion_log::SuspicionLog;
 use crate::service::listed_sites;
 use crate::shared::{LeaderTerm, Shared};
 use crate::usage::{batches, signatures};
@@ -140,6 +141,7 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
 
 async fn plan_loop(shared: &Arc<Shared>) {
     let mut alarmed: Vec<(Discriminant<Alarm>, Instant)> = Vec::new();
+    let mut suspicions = SuspicionLog::default();
     let mut progress = shared.run_long(|| JobProgress::new(&shared.group.state()));
     loop {
         shared.progress.beat();
@@ -166,8 +168,7 @@ async fn plan_loop(shared: &Arc<Shared>) {
                 "the scheduler planned commands that need a later site version; dropping them"
             );
         }
-        let suspicions = commands.iter().filter(|it| matches!(it, Command::SuspectNode(_)));
-        shared.timings.count_suspicions(suspicions.count());
+        record_suspicions(shared, &commands, &mut suspicions);
         if let Err(fault) = shared.propose_all(&commands).await {
             tracing::debug!(%fault, "a proposal of the leader was not agreed on");
         }
@@ -195,6 +196,16 @@ async fn plan_loop(shared: &Arc<Shared>) {
     }
 }
 
+fn record_suspicions(shared: &Shared, commands: &[Command], log: &mut SuspicionLog) {
+    for command in commands {
+        if let Command::SuspectNode(suspicion) = command {
+            shared.timings.count_suspicions(1);
+            log.add(&suspicion.node);
+        }
+    }
+    log.log_if_due(shared.env.clock.now());
+}
+
 /// Follows the changes up to that state, and polls the leader.
 fn poll_commands(
     shared: &Shared,
@@ -207,9 +218,8 @@ fn poll_commands(
     }
     // This is also done without readers, so that the log holds no old version of the state.
     shared.with_changes(state, |_| ())?;
-    let is_large_site = shared.is_large_site();
     shared.with_leader(|leader, now| {
-        if is_large_site && shared.agent_load.is_overloaded(now) {
+        if shared.agent_load.is_overloaded(now) {
             leader.handle_overload(now);
         }
         leader.poll_commands(now, at, state)
@@ -221,8 +231,8 @@ fn log_alarm(alarm: &Alarm) {
         Alarm::ReclaimsHeld { heard, nodes } => tracing::warn!(
             heard,
             nodes,
-            "too few nodes are reachable, so the fault may be the controllers' network; the jobs \
-             of silent nodes are not restarted until more nodes report"
+            "too few nodes are reachable, so the fault may be the controllers' load or their \
+             network; the jobs of silent nodes are not restarted until more nodes report"
         ),
         Alarm::GpusBehind { gpus } => tracing::warn!(
             gpus,

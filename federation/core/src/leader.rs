@@ -215,7 +215,7 @@ impl Leader {
             self.files.in_transit.handle_node_report(now, state, report);
             self.network_checks.handle_report(now, state, report);
         }
-        self.scheduler.prefetches.handle_node_report(state, report);
+        self.handle_cache_report(state, report);
         self.exits.handle_report(now, state, report, &mut commands);
         self.allocations.handle_report(now, state, report);
         Ok(commands)

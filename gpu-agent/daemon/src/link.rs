@@ -516,7 +516,7 @@ impl Link {
     /// would otherwise fail on them instead of dialing.
     fn probe_connection(&self) {
         if let Some(connection) = self.any() {
-            connection.send_heartbeat();
+            connection.send_probe();
         }
     }
 

@@ -1,8 +1,8 @@
 //! The lifetime of one connection: the hello exchange, serving requests, and revalidating the other
 //! end's certificate.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -16,20 +16,22 @@ use fabric_core::identity::{Identity, Role};
 use fabric_core::join::EXPORTER_LABEL;
 use fabric_core::trust::{Refusal, identify};
 use parking_lot::Mutex;
-use quinn::{RecvStream, SendStream, ServerConfig};
+use quinn::{AsyncUdpSocket, RecvStream, SendStream, ServerConfig};
 use rustls::pki_types::CertificateDer;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::released::REVOKED;
-use specs::unit::{Instant, Millis};
+use specs::unit::Millis;
 use specs::wire::method::Method;
 use tokio::sync::watch::Receiver;
 
+use crate::connection::heartbeat::{HeartbeatSocket, Heartbeats};
 use crate::connection::stream::{Reader, StreamError, Writer};
 use crate::connection::{Connection, Facts, describe};
 use crate::crypto::unix_time;
 use crate::endpoint::ConnectError;
 use crate::endpoint::tls::OwnCredentials;
+use crate::endpoint::unfinished::UnfinishedHandshakes;
 use crate::env::Env;
 use crate::lane::{End, Lane};
 use crate::pki::certificate;
@@ -45,22 +47,18 @@ use crate::verify::{Usage, good_at, verify_chain};
 /// What all connections of an endpoint share.
 pub(crate) struct Shared {
     pub(crate) env: Env,
+    pub(crate) socket: Arc<HeartbeatSocket>,
     pub(crate) own: Arc<OwnCredentials>,
     pub(crate) trust: Arc<TrustStore>,
     pub(crate) service: Arc<dyn Service>,
     pub(crate) next_id: AtomicU64,
-    /// The last time that a handshake from each address timed out.
-    pub(crate) unfinished: Mutex<BTreeMap<IpAddr, Instant>>,
+    pub(crate) unfinished: Mutex<UnfinishedHandshakes>,
     /// The addresses at which this endpoint has dialed members of its own Raft group.
     pub(crate) members: Mutex<BTreeSet<SocketAddr>>,
     /// As a controller: how connections are accepted while there are many.
     pub(crate) crowded: OnceLock<Arc<ServerConfig>>,
 }
 
-/// A closed direction is logged again after this long.
-const LOG_GAP: Millis = Millis(300_000);
-/// Most addresses with unfinished handshakes that are recorded.
-const UNFINISHED_MAX: usize = 1_024;
 /// Most addresses of members that are recorded.
 const MEMBERS_MAX: usize = 64;
 /// The span over which a controller closes connections that lack a record of its site's keys.
@@ -80,29 +78,6 @@ impl Shared {
     pub(crate) fn is_member(&self, address: SocketAddr) -> bool {
         let members = self.members.lock();
         members.contains(&SocketAddr::new(address.ip().to_canonical(), address.port()))
-    }
-
-    pub(crate) fn note_unfinished(&self, from: IpAddr) {
-        let mut unfinished = self.unfinished.lock();
-        if unfinished.len() >= UNFINISHED_MAX {
-            unfinished.clear();
-        }
-        let from = from.to_canonical();
-        let now = self.env.clock.now();
-        let last = unfinished.insert(from, now);
-        if last.is_none_or(|last| now.since(last) >= LOG_GAP) {
-            tracing::warn!(
-                %from,
-                "cannot complete a handshake: packets from this address arrive, but the replies do \
-                 not reach it, so it cannot connect; allow outgoing UDP from this process's \
-                 listening port"
-            );
-        }
-    }
-
-    pub(crate) fn unfinished_from(&self, ip: IpAddr) -> Option<Instant> {
-        let unfinished = self.unfinished.lock();
-        unfinished.get(&ip.to_canonical()).copied()
     }
 }
 
@@ -145,7 +120,13 @@ pub(crate) async fn greet(
     let mut controllers = welcome.controllers;
     controllers.retain(|address| specs::address::check(address).is_ok());
     controllers.truncate(specs::wire::join::ADDRESSES_MAX);
-    up(shared, quinn, welcome.build, class.into(), true, controllers)
+    // An address of the other family is dialed from another socket.
+    let is_own_family =
+        shared.socket.local_addr().is_ok_and(|it| it.is_ipv6() == quinn.remote_address().is_ipv6());
+    let listener_id = welcome.heartbeat_id.filter(|_| is_own_family);
+    let heartbeats = listener_id.map(|id| Heartbeats::sent_through(shared.socket.clone(), id));
+    let listener = Listener { controllers, heartbeats: heartbeats.unwrap_or_default() };
+    up(shared, quinn, welcome.build, class.into(), Some(listener))
 }
 
 fn refused(quinn: &quinn::Connection, error: &StreamError) -> ConnectError {
@@ -177,25 +158,33 @@ pub(crate) async fn welcome(
             return Err(ConnectError::Fault(fault));
         }
     };
-    let connection = up(shared, quinn, theirs.build, theirs.class, false, Vec::new())?;
+    let connection = up(shared, quinn, theirs.build, theirs.class, None)?;
     let caller = connection.peer();
     let is_own_user =
         matches!(caller, Identity::User { .. }) && caller.site() == shared.own.identity().site();
     let controllers = if is_own_user { shared.service.controllers() } else { Vec::new() };
-    let welcome = Welcome { protocol, build: build().into(), controllers };
+    let heartbeat_id = (connection.class() == SPARSE).then(|| connection.id());
+    let welcome = Welcome { protocol, build: build().into(), controllers, heartbeat_id };
     let written = writer.raw(encode_frame(FrameKind::Welcome, &welcome)).await;
     written.map_err(|error| ConnectError::Broken(error.to_string()))?;
     writer.finish();
     Ok(connection)
 }
 
+/// What a dialer has learned from the welcome.
+#[derive(Default)]
+struct Listener {
+    controllers: Vec<String>,
+    heartbeats: Heartbeats,
+}
+
+/// `listener` is none for an incoming connection.
 fn up(
     shared: &Shared,
     quinn: quinn::Connection,
     build: String,
     class: String,
-    dialed: bool,
-    controllers: Vec<String>,
+    listener: Option<Listener>,
 ) -> Result<Connection, ConnectError> {
     let chain = chain(&quinn);
     let peer = match &chain {
@@ -226,7 +215,10 @@ fn up(
         widen_for_sessions(&quinn);
     }
     let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
-    let facts = Facts { id, peer, peer_key, build, class, dialed, exporter, controllers };
+    let dialed = listener.is_some();
+    let Listener { controllers, heartbeats } = listener.unwrap_or_default();
+    let facts =
+        Facts { id, peer, peer_key, build, class, dialed, exporter, controllers, heartbeats };
     Ok(Connection::new(shared.env.clone(), quinn, facts))
 }
 
@@ -249,6 +241,7 @@ pub(crate) async fn run(
     watch: Watch,
     changes: Changes,
 ) {
+    let _heartbeats = (connection.class() == SPARSE).then(|| shared.socket.register(&connection));
     // On a pinned connection this side is anonymous.
     let is_shared = watch != Watch::Pinned;
     if is_shared {

@@ -22,6 +22,8 @@ use crate::verify::Usage;
 
 /// A handshake that the other side abandons after this long has received no response.
 const UNFINISHED_SPAN: Millis = Millis(HANDSHAKE_SPAN.0 / 2);
+/// A handshake whose task waits this long for a thread shows that the endpoint is overloaded.
+const OWN_DELAY_MIN: Millis = Millis(250);
 
 struct WaitingDialer {
     incoming: Incoming,
@@ -52,6 +54,9 @@ pub(super) async fn run(quinn: quinn::Endpoint, shared: Arc<Shared>) {
         };
         let Some(incoming) = incoming else { return };
         let is_loaded = permits.available_permits() < RETRY_BELOW;
+        if is_loaded {
+            shared.unfinished.lock().handle_own_delay(env.clock.now());
+        }
         if is_loaded && !incoming.remote_address_validated() && incoming.may_retry() {
             // Spoofed addresses must not use up the permits. It may retry, so this cannot fail.
             let _ = incoming.retry();
@@ -86,7 +91,15 @@ fn spawn_handshake(
     let config = shared.crowded.get().filter(|_| is_crowded).cloned();
     let handshake =
         Handshake { incoming, config, changes: shared.trust.changes(), permit: Some(permit) };
-    shared.env.spawn_apart(serve_dialer(shared.clone(), handshake));
+    let spawned_at = shared.env.clock.now();
+    let serving = shared.clone();
+    shared.env.spawn_apart(async move {
+        let now = serving.env.clock.now();
+        if now.since(spawned_at) >= OWN_DELAY_MIN {
+            serving.unfinished.lock().handle_own_delay(now);
+        }
+        serve_dialer(serving, handshake).await;
+    });
 }
 
 /// Opens the connection, and serves it.
@@ -104,7 +117,7 @@ async fn serve_dialer(shared: Arc<Shared>, handshake: Handshake) {
         Err(error) => {
             let is_silence = error.code() == Ok(FaultCode::Unreachable);
             if is_silence && env.clock.now().since(begun) >= UNFINISHED_SPAN {
-                shared.note_unfinished(from);
+                shared.unfinished.lock().handle_abandoned(env.clock.now(), from);
             }
             tracing::debug!(%error, %from, "a connection was not accepted");
             return;

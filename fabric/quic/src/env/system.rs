@@ -16,6 +16,7 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use specs::fault::Fault;
 use specs::unit::{Instant, Timestamp};
 
+use super::coalescing::CoalescingSocket;
 use super::{BoxFuture, Clock, Env, Random, Sockets, Spawn};
 use crate::crypto::{Crypto, CryptoError, KeyFactory};
 use crate::env::memory::{TRANSFER_MEMORY_VARIABLE, TransferMemory};
@@ -107,7 +108,9 @@ impl Sockets for UdpSockets {
             let asked = SOCKET_BUFFER;
             tracing::info!(%address, granted, asked, "raise net.core.rmem_max and wmem_max");
         }
-        TokioRuntime.wrap_udp_socket(socket)
+        let (socket, flushing) = CoalescingSocket::new(TokioRuntime.wrap_udp_socket(socket)?);
+        tokio::spawn(flushing);
+        Ok(Arc::new(socket))
     }
 
     fn resolve<'a>(&'a self, host: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::net::sockopt::set_socket_linger;
-use specs::codec::{Blob, Message};
+use specs::codec::{Message, put_encoded};
 use specs::fault::{Fault, FaultCode};
 use specs::wire::client::Empty;
 use specs::wire::session::StreamFrame;
@@ -30,8 +30,13 @@ pub const FRAME_BYTES_MAX: usize = CHUNK_BYTES + 64;
 pub const WINDOW_FRAMES: usize = LANE_QUEUE / 2;
 /// The window of an endpoint's connection. A gateway holds that of each visitor who reads slowly.
 const NARROW_WINDOW_FRAMES: usize = WINDOW_FRAMES / 4;
+/// A source that has filled a frame is read for this many frames at once. Each read of a TCP
+/// connection costs a packet to its other end.
+const READ_FRAMES: usize = 8;
 /// Credit is returned in batches of this size.
 const CREDIT_FRAMES: u32 = 8;
+/// The field number of [`StreamFrame::Data`].
+const DATA_TAG: u32 = 2;
 
 /// Dropping both halves closes the stream.
 pub struct SessionStream {
@@ -83,10 +88,14 @@ impl StreamSender {
 
     /// Waits for credit, for ever if the stream is lost. [`StreamReceiver::recv`] reports that.
     pub async fn send(&self, frame: &StreamFrame) {
+        self.take_credit().await;
+        self.send_last(frame).await;
+    }
+
+    async fn take_credit(&self) {
         if let Ok(permit) = self.credit.acquire().await {
             permit.forget();
         }
-        self.send_last(frame).await;
     }
 
     /// Sends `Exit` or `Failed`, which need no credit.
@@ -103,8 +112,16 @@ impl StreamSender {
         mut source: impl AsyncRead + Unpin,
         check_end: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        while let Some(chunk) = read_chunk(&mut source).await? {
-            self.send(&StreamFrame::Data(chunk)).await;
+        let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+        while source.read_buf(&mut bytes).await? > 0 {
+            for chunk in bytes.chunks(CHUNK_BYTES) {
+                self.take_credit().await;
+                let _ = self.lane.send(encode_data(chunk)).await;
+            }
+            let capacity = if bytes.len() < CHUNK_BYTES { 1 } else { READ_FRAMES } * CHUNK_BYTES;
+            bytes.clear();
+            bytes.shrink_to(capacity);
+            bytes.reserve_exact(capacity);
         }
         check_end()?;
         self.send(&StreamFrame::Eof(Empty {})).await;
@@ -223,11 +240,11 @@ pub async fn bridge_tcp_checked(
     set_socket_linger(&*connection, None).map_err(|it| reset(it.into()))
 }
 
-/// The data for one frame; none at the end of the source.
-async fn read_chunk(source: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Blob>> {
-    let mut bytes = Vec::with_capacity(CHUNK_BYTES);
-    let len = source.read_buf(&mut bytes).await?;
-    Ok((len > 0).then_some(Blob(bytes)))
+/// Encodes a [`StreamFrame::Data`] with a single copy.
+fn encode_data(chunk: &[u8]) -> Vec<u8> {
+    let mut frame = Vec::with_capacity(chunk.len() + FRAME_BYTES_MAX - CHUNK_BYTES);
+    put_encoded(chunk, DATA_TAG, &mut frame);
+    frame
 }
 
 /// The fault of a stream whose next hop has gone. Its command may have started.
@@ -264,6 +281,21 @@ async fn read_frames(
             credit.add_permits(missing.min(frames as usize));
         } else if queue.try_send(frame).is_err() {
             return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use specs::codec::Blob;
+
+    use super::*;
+
+    #[test]
+    fn data_is_encoded_like_any_frame() {
+        for len in [1, 200, CHUNK_BYTES] {
+            let chunk = vec![7; len];
+            assert_eq!(encode_data(&chunk), StreamFrame::Data(Blob(chunk.clone())).encode());
         }
     }
 }

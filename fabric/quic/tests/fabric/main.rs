@@ -6,6 +6,7 @@
 
 mod connect;
 mod forge;
+mod heartbeats;
 mod lanes;
 mod panics;
 mod pki;

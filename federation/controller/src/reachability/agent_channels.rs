@@ -9,7 +9,12 @@ use fabric_quic::connection::Connection;
 use fabric_quic::short_report::LastExchange;
 use parking_lot::Mutex;
 use specs::id::{NodeId, Revision};
+use specs::unit::{Instant, Millis};
 use tokio::sync::{Notify, RwLock};
+
+/// An agent sends a heartbeat every 3 s, and is suspected 5 s after the last. The answer to a probe
+/// arrives in between.
+const HEARTBEAT_OVERDUE: Millis = Millis(3_400);
 
 #[derive(Default)]
 pub(crate) struct AgentChannels {
@@ -25,7 +30,7 @@ pub(crate) struct AgentChannel {
     pub(crate) exchange: Mutex<LastExchange>,
     /// The last orders were those of a large site.
     is_watched: AtomicBool,
-    frames_seen: AtomicU64,
+    packets: Mutex<PacketWatch>,
     /// The revision of the last orders that renewed anything.
     ordered: AtomicU64,
     /// Notifies its waiters of each answer with orders.
@@ -34,8 +39,57 @@ pub(crate) struct AgentChannel {
     pub(crate) answering: RwLock<()>,
 }
 
+/// What the last poll has seen of a connection.
+#[derive(Default)]
+struct PacketWatch {
+    heartbeats: u64,
+    /// None while heartbeats arrive in time, because reading it takes the connection's lock.
+    frames: Option<u64>,
+    heard_at: Instant,
+    is_probed: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum PacketNews {
+    Heard,
+    Nothing,
+    /// A heartbeat may have been lost.
+    Overdue,
+}
+
+impl PacketWatch {
+    fn poll(&mut self, now: Instant, heartbeats: u64, frames: impl FnOnce() -> u64) -> PacketNews {
+        if std::mem::replace(&mut self.heartbeats, heartbeats) != heartbeats {
+            self.record_heard(now);
+            return PacketNews::Heard;
+        }
+        let is_overdue = now.since(self.heard_at) >= HEARTBEAT_OVERDUE;
+        // The heartbeats of an earlier release are frames.
+        if heartbeats > 0 && !is_overdue {
+            return PacketNews::Nothing;
+        }
+        let frames = frames();
+        if self.frames.replace(frames).is_some_and(|before| before != frames) {
+            self.record_heard(now);
+            return PacketNews::Heard;
+        }
+        if !is_overdue || self.is_probed {
+            return PacketNews::Nothing;
+        }
+        self.is_probed = true;
+        PacketNews::Overdue
+    }
+
+    fn record_heard(&mut self, now: Instant) {
+        self.heard_at = now;
+        self.is_probed = false;
+        self.frames.take_if(|_| self.heartbeats > 0);
+    }
+}
+
 impl AgentChannel {
-    pub(crate) fn record_orders(&self, revision: Revision, is_watched: bool) {
+    pub(crate) fn record_orders(&self, now: Instant, revision: Revision, is_watched: bool) {
+        self.packets.lock().record_heard(now);
         self.ordered.store(revision.0, Ordering::Relaxed);
         self.is_watched.store(is_watched, Ordering::Relaxed);
         self.answered.notify_waiters();
@@ -49,12 +103,17 @@ impl AgentChannel {
     }
 
     /// True if the connection is watched, and a packet has arrived since the last call.
-    pub(crate) fn poll_packets(&self) -> bool {
+    pub(crate) fn poll_packets(&self, now: Instant) -> bool {
         if !self.is_watched.load(Ordering::Relaxed) {
             return false;
         }
-        let frames = self.connection.frames_received();
-        self.frames_seen.swap(frames, Ordering::Relaxed) != frames
+        let connection = &self.connection;
+        let heartbeats = connection.heartbeats_received();
+        let news = self.packets.lock().poll(now, heartbeats, || connection.frames_received());
+        if news == PacketNews::Overdue {
+            connection.send_probe();
+        }
+        news == PacketNews::Heard
     }
 }
 
@@ -74,7 +133,7 @@ impl AgentChannels {
             connection: connection.clone(),
             exchange: Mutex::default(),
             is_watched: AtomicBool::new(false),
-            frames_seen: AtomicU64::new(0),
+            packets: Mutex::default(),
             ordered: AtomicU64::new(0),
             answered: Notify::new(),
             answering: RwLock::default(),
@@ -103,5 +162,35 @@ impl AgentChannels {
     pub(crate) fn clear(&self) {
         let all = std::mem::take(&mut *self.by_node.lock());
         drop(all);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PacketNews::{Heard, Nothing, Overdue};
+    use super::*;
+
+    /// Each poll is its time, and the counts of heartbeats and of frames.
+    fn news<const N: usize>(polls: [(u64, u64, u64); N]) -> [PacketNews; N] {
+        let mut watch = PacketWatch::default();
+        polls.map(|(now, heartbeats, frames)| watch.poll(Instant(now), heartbeats, || frames))
+    }
+
+    #[test]
+    fn lost_heartbeats_are_replaced_by_answered_probes() {
+        let polls = [(0, 1, 9), (3_000, 1, 9), (3_500, 1, 9), (4_000, 1, 10), (7_500, 1, 10)];
+        assert_eq!(news(polls), [Heard, Nothing, Overdue, Heard, Overdue]);
+    }
+
+    #[test]
+    fn earlier_frames_of_a_dead_agent_do_not_count() {
+        let polls = [(0, 1, 5), (3_500, 1, 9), (4_000, 1, 9), (60_000, 1, 9)];
+        assert_eq!(news(polls), [Heard, Overdue, Nothing, Nothing]);
+    }
+
+    #[test]
+    fn agent_of_an_earlier_release_is_heard_by_its_frames() {
+        let polls = [(0, 0, 5), (500, 0, 5), (1_000, 0, 6), (4_500, 0, 6)];
+        assert_eq!(news(polls), [Nothing, Nothing, Heard, Overdue]);
     }
 }

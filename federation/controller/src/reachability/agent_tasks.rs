@@ -89,7 +89,8 @@ async fn poll_packets(shared: &Shared) {
         shared.agent_load.record_poll(now, now.after(PACKET_POLL_INTERVAL));
         shared.env.sleep(PACKET_POLL_INTERVAL).await;
         for batch in shared.connected.channels.all().chunks(BATCH_SIZE) {
-            let alive: Vec<_> = batch.iter().filter(|channel| channel.poll_packets()).collect();
+            let now = shared.env.clock.now();
+            let alive: Vec<_> = batch.iter().filter(|channel| channel.poll_packets(now)).collect();
             let _ = shared.with_leader(|leader, now| {
                 alive.iter().for_each(|channel| leader.handle_node_packet(now, &channel.node));
             });

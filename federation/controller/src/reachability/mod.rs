@@ -18,4 +18,5 @@ pub(crate) mod peer_link_faults;
 pub(crate) mod peer_reports;
 pub(crate) mod protocol_alarms;
 pub(crate) mod removal_check;
+pub(crate) mod suspicion_log;
 pub(crate) mod wakeup_queue;

@@ -1,5 +1,6 @@
 //! Handles node reports: an agent sends the state of its node and receives its orders.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -68,6 +69,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         if let Some(channel) = &request.channel {
             leader.lengthen_report_interval(now, &report, &mut orders);
             channel.record_orders(
+                now,
                 if orders.hold { Revision(0) } else { orders.revision },
                 orders.spread > Millis::ZERO,
             );
@@ -98,6 +100,7 @@ fn handle_report(
     let at = shared.env.clock.wall();
     let node = &report.node;
     let mut gpus: Vec<&GpuReport> = report.health.iter().collect();
+    let mut homes = BTreeSet::new();
     let commands = shared.with_leader(|leader, now| {
         gpus.retain(|gpu| !has_result(leader, node, gpu));
         let commands = leader.handle_node_report(now, at, state, report);
@@ -105,8 +108,12 @@ fn handle_report(
         if leader.take_network_news() {
             shared.plan.notify_one();
         }
+        homes = leader.take_homes_with_news();
         commands
     })??;
+    for home in &homes {
+        shared.peer_link(home).wakeup.notify_one();
+    }
     for gpu in gpus {
         let Some(result) = gpu.latest_result() else { continue };
         let mut details = shared.burn_in_details.lock();

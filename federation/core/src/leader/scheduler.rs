@@ -534,6 +534,11 @@ impl Scheduler {
         is_news
     }
 
+    /// Makes the hosts report at once, so that they receive new orders.
+    pub(crate) fn wake_hosts(&mut self) {
+        self.unplaced.mark_new_demand();
+    }
+
     /// True if a job has begun to wait for a peer since the last call.
     pub(crate) fn take_new_demand(&mut self) -> bool {
         self.unplaced.take_new_demand()

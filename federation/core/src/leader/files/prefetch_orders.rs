@@ -8,6 +8,7 @@ use federation_state::state::{Node, State};
 use specs::id::{NodeId, SiteId};
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
+use specs::wire::agent::NodeReport;
 use specs::wire::peer::PeerOrders;
 use specs::wire::prefetch::{HostCache, InputKey, LISTED_INPUTS_MAX, LargeInput, PrefetchOrder};
 
@@ -29,9 +30,11 @@ pub(crate) struct PrefetchOrders {
     homes: BTreeMap<SiteId, HomePrefetches>,
     /// The nodes with orders that they have not been told about.
     wakeups: BTreeSet<NodeId>,
+    /// The homes that have not been told about a completed copy.
+    uninformed_homes: BTreeSet<SiteId>,
 }
 
-specs::collections!(PrefetchOrders: own, homes, wakeups);
+specs::collections!(PrefetchOrders: own, homes, wakeups, uninformed_homes);
 
 #[derive(Debug, Clone, Default)]
 struct HomePrefetches {
@@ -93,6 +96,25 @@ impl Leader {
         nodes
     }
 
+    /// The homes whose copies have completed since the last call. The shell reports to them at once,
+    /// because their jobs wait for that.
+    pub fn take_homes_with_news(&mut self) -> BTreeSet<SiteId> {
+        core::mem::take(&mut self.files.prefetch_orders.uninformed_homes)
+    }
+
+    pub(in crate::leader) fn handle_cache_report(&mut self, state: &State, report: &NodeReport) {
+        let orders = &mut self.files.prefetch_orders;
+        let known = self.scheduler.prefetches.cache_of(state, None, &report.node);
+        let complete = report.input_cache.iter().flat_map(|cache| &cache.complete);
+        for key in complete.filter(|key| known.is_none_or(|it| !it.complete.contains(key))) {
+            let homes = orders.homes.iter().filter(|(_, ordered)| {
+                ordered.inputs.get(&report.node).is_some_and(|inputs| inputs.contains_key(key))
+            });
+            orders.uninformed_homes.extend(homes.map(|(home, _)| home.clone()));
+        }
+        self.scheduler.prefetches.handle_node_report(state, report);
+    }
+
     pub(crate) fn prefetches(&self) -> &Prefetches {
         &self.scheduler.prefetches
     }
@@ -109,6 +131,9 @@ impl Leader {
         let own = inputs_at(&self.scheduler.prefetches, None);
         orders.wakeups.extend(nodes_with_more(&own, &orders.own));
         orders.own = own;
+        if state.peers.keys().any(|host| self.prefetches().at(Some(host)).next().is_some()) {
+            self.scheduler.wake_hosts();
+        }
     }
 
     /// As a home: what the nodes of a host are to fetch.

@@ -366,6 +366,19 @@ fn the_right_to_read_ends_when_the_home_is_silent() {
 }
 
 #[test]
+fn a_host_tells_the_home_once_that_a_copy_is_complete() {
+    let mut lab = Lab::at_host();
+    lab.submit(1, reader());
+    lab.fetch("n1", slow(60 * MIB));
+    lab.pass(1);
+    assert!(lab.site.leader.take_homes_with_news().is_empty());
+    lab.complete("n1");
+    assert_eq!(lab.site.leader.take_homes_with_news(), [data().id.home].into());
+    lab.pass(1);
+    assert!(lab.site.leader.take_homes_with_news().is_empty());
+}
+
+#[test]
 fn the_jobs_of_a_host_take_its_gpus_back_and_end_the_copy() {
     let mut lab = Lab::at_host();
     lab.submit(1, reader());
