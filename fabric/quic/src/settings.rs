@@ -8,8 +8,8 @@ use std::time::Duration;
 use fabric_core::identity::Role;
 use quinn::congestion::{ControllerFactory, CubicConfig};
 use quinn::{
-    AckFrequencyConfig, ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
-    ServerConfig, TransportConfig, VarInt,
+    ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig,
+    VarInt,
 };
 use quinn_proto::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use quinn_proto::{HashedConnectionIdGenerator, TimeSource};
@@ -90,11 +90,6 @@ const SEND_WINDOW: u64 = 32 << 20;
 /// The largest UDP payload of a transfer, for networks with jumbo frames. Quinn passes ten packets to
 /// the kernel at once, which takes at most 65,507 bytes.
 const JUMBO_PACKET_BYTES: u16 = 6_500;
-/// The receiver of a transfer acknowledges after this many packets instead of two, because an
-/// acknowledgement costs both ends as much as dozens of packets. It is half of [`INITIAL_WINDOW`].
-const ACKNOWLEDGED_PACKETS: u32 = 16;
-/// Fewer packets are acknowledged after this long, so that a small window does not stall.
-const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(2);
 /// Congestion can look like a path that drops large packets. They are tried again after this long.
 const PACKET_SIZE_RETRY: Duration = Duration::from_secs(5);
 /// The default of 333 ms would put the first retransmission of a handshake a second away.
@@ -142,16 +137,12 @@ fn transport(keep_alive: Option<Millis>, role: Role) -> TransportConfig {
         .datagram_receive_buffer_size(is_sparse.then_some(DATAGRAM_BUFFER))
         .enable_segmentation_offload(true);
     if role == Role::Store {
-        tune_for_transfers(&mut transport);
+        allow_jumbo_packets(&mut transport);
     }
     transport
 }
 
-fn tune_for_transfers(transport: &mut TransportConfig) {
-    let mut acknowledgements = AckFrequencyConfig::default();
-    acknowledgements.ack_eliciting_threshold(ACKNOWLEDGED_PACKETS.into());
-    acknowledgements.max_ack_delay(Some(ACKNOWLEDGEMENT_DELAY));
-    transport.ack_frequency_config(Some(acknowledgements));
+fn allow_jumbo_packets(transport: &mut TransportConfig) {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(JUMBO_PACKET_BYTES).black_hole_cooldown(PACKET_SIZE_RETRY);
     transport.mtu_discovery_config(Some(discovery));
@@ -234,7 +225,7 @@ pub(crate) fn client_config(
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
     let mut transport = transport(Some(keep_alive), role);
     if [BULK, SESSIONS].contains(&class) && role != Role::Controller {
-        tune_for_transfers(&mut transport);
+        allow_jumbo_packets(&mut transport);
     }
     if class == SESSIONS {
         transport.send_fairness(true);
