@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use rustix::net::sockopt::set_socket_linger;
 use specs::codec::{Message, put_encoded};
 use specs::fault::{Fault, FaultCode};
@@ -113,14 +114,13 @@ impl StreamSender {
         check_end: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         let mut bytes = Vec::with_capacity(CHUNK_BYTES);
-        while source.read_buf(&mut bytes).await? > 0 {
+        while read_some(&mut source, &mut bytes).await? > 0 {
             for chunk in bytes.chunks(CHUNK_BYTES) {
                 self.take_credit().await;
                 let _ = self.lane.send(encode_data(chunk)).await;
             }
-            let capacity = if bytes.len() < CHUNK_BYTES { 1 } else { READ_FRAMES } * CHUNK_BYTES;
+            let capacity = if bytes.len() < CHUNK_BYTES { 0 } else { READ_FRAMES * CHUNK_BYTES };
             bytes.clear();
-            bytes.shrink_to(capacity);
             bytes.reserve_exact(capacity);
         }
         check_end()?;
@@ -238,6 +238,20 @@ pub async fn bridge_tcp_checked(
     set_socket_linger(&*connection, Some(Duration::ZERO)).map_err(|it| reset(it.into()))?;
     copy_both_ways(sender, receiver, connection, check_end).await?;
     set_socket_linger(&*connection, None).map_err(|it| reset(it.into()))
+}
+
+/// Reads into an empty buffer. It is shrunk for a wait, because most streams are idle.
+async fn read_some(
+    source: &mut (impl AsyncRead + Unpin),
+    bytes: &mut Vec<u8>,
+) -> io::Result<usize> {
+    if let Some(read) = source.read_buf(bytes).now_or_never() {
+        return read;
+    }
+    if bytes.capacity() > CHUNK_BYTES {
+        *bytes = Vec::with_capacity(CHUNK_BYTES);
+    }
+    source.read_buf(bytes).await
 }
 
 /// Encodes a [`StreamFrame::Data`] with a single copy.
