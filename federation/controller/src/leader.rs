@@ -103,6 +103,7 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
     let changes = ChangeLog::new(&state, CHANGES_MAX);
     drop(state);
     shared.alarms.clear();
+    shared.agent_load.begin_term();
     let begun = LeaderTerm {
         since: shared.env.clock.now(),
         leader,

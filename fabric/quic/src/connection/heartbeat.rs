@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -87,7 +87,8 @@ impl Connection {
             .extend([route.listener_id, self.id(), number].into_iter().flat_map(u64::to_be_bytes));
         packet.extend(self.env().crypto.hmac(&self.inner.exporter, &packet));
         heartbeats.may_be_refused.store(true, Ordering::Relaxed);
-        if self.is_closed() || route.socket.send(self.quinn().remote_address(), &packet).is_err() {
+        let listener = self.quinn().remote_address();
+        if self.is_closed() || route.socket.send(None, listener, &packet).is_err() {
             self.send_probe();
         }
     }
@@ -116,17 +117,21 @@ impl HeartbeatSocket {
         HeartbeatRegistration { socket: self, id: connection.id() }
     }
 
-    fn send(&self, destination: SocketAddr, contents: &[u8]) -> io::Result<()> {
-        let transmit =
-            Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
-        self.inner.try_send(&transmit)
+    fn send(&self, src_ip: Option<IpAddr>, to: SocketAddr, contents: &[u8]) -> io::Result<()> {
+        self.inner.try_send(&Transmit {
+            destination: to,
+            ecn: None,
+            contents,
+            segment_size: None,
+            src_ip,
+        })
     }
 
     fn connection(&self, id: u64) -> Option<Connection> {
         self.connections.lock().get(&id).cloned()
     }
 
-    fn handle_heartbeat(&self, packet: &[u8], from: SocketAddr) {
+    fn handle_heartbeat(&self, packet: &[u8], meta: &RecvMeta) {
         let (signed, mac) = packet.split_at(SIGNED_BYTES);
         let mut fields = &signed[HEARTBEAT.len()..];
         let own_id = fields.get_u64();
@@ -139,7 +144,7 @@ impl HeartbeatSocket {
             Some(_) | None => {
                 // The next heartbeat is refused again.
                 let refusal = [REFUSAL, &sender_id.to_be_bytes(), &own_id.to_be_bytes()].concat();
-                let _ = self.send(from, &refusal);
+                let _ = self.send(meta.dst_ip, meta.addr, &refusal);
             }
         }
     }
@@ -174,7 +179,7 @@ impl AsyncUdpSocket for HeartbeatSocket {
         for (meta, buffer) in meta.iter_mut().zip(buffers).take(received) {
             let packet = &buffer[..meta.len];
             if packet.len() == HEARTBEAT_BYTES && packet.starts_with(HEARTBEAT) {
-                self.handle_heartbeat(packet, meta.addr);
+                self.handle_heartbeat(packet, meta);
                 meta.len = 0;
             } else if packet.len() == REFUSAL_BYTES && packet.starts_with(REFUSAL) {
                 self.handle_refusal(packet);

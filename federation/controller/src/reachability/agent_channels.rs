@@ -13,8 +13,8 @@ use specs::unit::{Instant, Millis};
 use tokio::sync::{Notify, RwLock};
 
 /// An agent sends a heartbeat every 3 s, and is suspected 5 s after the last. The answer to a probe
-/// arrives in between.
-const HEARTBEAT_OVERDUE: Millis = Millis(3_400);
+/// is seen in between, also if the polls are as late as they can be without an overload.
+const HEARTBEAT_OVERDUE: Millis = Millis(3_300);
 
 #[derive(Default)]
 pub(crate) struct AgentChannels {

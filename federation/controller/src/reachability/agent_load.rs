@@ -77,6 +77,11 @@ impl AgentLoad {
         true
     }
 
+    /// No poll was due between two terms.
+    pub(crate) fn begin_term(&self) {
+        self.poll_due.store(0, Ordering::Relaxed);
+    }
+
     /// Records that the packets of quiet agents have been polled, and when that is due again.
     pub(crate) fn record_poll(&self, now: Instant, next: Instant) {
         self.record_turn(now, self.poll_delay(now));
@@ -134,6 +139,15 @@ mod tests {
             .map(|_| load.admit(Instant(1_000), &node(0), TURN_WAIT_MAX).unwrap_err().0)
             .collect();
         assert_eq!([pauses[0], pauses[500], pauses[12_499]], [400, 1_400, 20_000]);
+    }
+
+    #[test]
+    fn time_between_two_terms_is_no_overload() {
+        let load = AgentLoad::default();
+        load.record_poll(Instant(1_000), Instant(1_500));
+        load.begin_term();
+        load.record_poll(Instant(60_000), Instant(60_500));
+        assert!(!load.is_overloaded(Instant(60_001)));
     }
 
     #[test]

@@ -260,7 +260,7 @@ impl Nodes {
 
         let mut commands = before_attempts(state, report, at, is_late);
         if report.incarnation > node.incarnation {
-            self.wave.handle_start(now);
+            self.wave.handle_start(now, &report.node);
             commands.extend(self.checkpoints.record_last(state, &report.node));
         }
         let readings = self.readings.handle_report(clock, state, report, &attempts);

@@ -3,6 +3,7 @@
 
 use alloc::collections::VecDeque;
 
+use specs::id::NodeId;
 use specs::unit::{Instant, Millis};
 
 /// This many agents that start within [`WAVE_SPAN`] are a wave.
@@ -12,16 +13,17 @@ const WAVE_SPAN: Millis = Millis(20_000);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct EnrolmentWave {
-    /// The last [`STARTS_MIN`] starts.
-    starts: VecDeque<Instant>,
+    /// The last [`STARTS_MIN`] starts. A node has at most one, so a crash loop is no wave.
+    starts: VecDeque<(NodeId, Instant)>,
     until: Instant,
 }
 
 impl EnrolmentWave {
-    pub(super) fn handle_start(&mut self, now: Instant) {
-        self.starts.push_front(now);
+    pub(super) fn handle_start(&mut self, now: Instant, node: &NodeId) {
+        self.starts.retain(|(started, _)| started != node);
+        self.starts.push_front((node.clone(), now));
         self.starts.truncate(STARTS_MIN);
-        if self.starts.get(STARTS_MIN - 1).is_some_and(|first| now.since(*first) < WAVE_SPAN) {
+        if self.starts.get(STARTS_MIN - 1).is_some_and(|(_, first)| now.since(*first) < WAVE_SPAN) {
             self.until = now.after(WAVE_SPAN);
         }
     }
