@@ -101,8 +101,8 @@ def measure_gateway(programs: Path, workload: Workload) -> Figures:
 
 
 def measure_short_jobs(programs: Path, _: Workload) -> Figures:
-    script = REPOSITORY / "chaos/compare/short-jobs.sh"
-    done = subprocess.run([script, "--output", "--isolated", "--no-slurm", programs], capture_output=True, text=True)
+    command = [str(REPOSITORY / "chaos/compare/short-jobs.sh"), "--output", "--isolated", "--no-slurm", str(programs)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
     found = re.search(r"^Spillway .* in ([\d.]+) s", done.stdout, re.MULTILINE)
     if done.returncode != 0 or done.stderr or not found:
         raise HarnessError(f"short-jobs.sh has failed: {done.stderr}")
