@@ -1,17 +1,13 @@
 //! Heartbeats that travel beside QUIC.
 
 use std::net::UdpSocket;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use fabric_quic::connection::Connection;
-use fabric_quic::endpoint::{BindError, Endpoint, EndpointConfig};
-use fabric_quic::env::Env;
+use fabric_quic::endpoint::Endpoint;
 use fabric_quic::pool::SPARSE;
-use fabric_quic::service::NoService;
 use specs::unit::Millis;
 
-use crate::silence::env_with_cable;
+use crate::silence::KillableController;
 use crate::support::{ANY_PORT, Site, agent, controller, expect_controller};
 
 async fn dial(client: &Endpoint, server: &Endpoint) -> Connection {
@@ -43,33 +39,15 @@ async fn only_the_dialers_own_heartbeats_count() {
 
 #[tokio::test]
 async fn heartbeat_reveals_a_restarted_listener() {
-    let (env, cut) = env_with_cable();
-    let berlin = Site::with_env(env, "berlin");
-    let credentials = berlin.credentials(&controller("berlin", 1));
-    let server = berlin.bind(Some(credentials.clone()), Arc::new(NoService));
-    let listen = server.local_address();
-    let unharmed = Env::system();
-    let bind = |listen, credentials| {
-        let config =
-            EndpointConfig { listen, credentials: Some(credentials), trust: berlin.trust.clone() };
-        Endpoint::bind(&unharmed, config, Arc::new(NoService))
-    };
-    let client = bind(ANY_PORT, berlin.credentials(&agent("berlin", "n1"))).unwrap();
-    let connection = dial(&client, &server).await;
+    let listener = KillableController::start();
+    let client = listener.bind_other(&agent("berlin", "n1"));
+    let connection = dial(&client, &listener.endpoint).await;
     // A packet that is still unacknowledged would reveal the restart too.
-    unharmed.sleep(Millis(200)).await;
+    client.env().sleep(Millis(200)).await;
 
-    cut.store(true, Ordering::SeqCst);
-    drop(server);
-    let _next = loop {
-        match bind(listen, credentials.clone()) {
-            Ok(next) => break next,
-            Err(BindError::InUse { .. }) => unharmed.sleep(Millis(5)).await,
-            Err(error) => panic!("{error}"),
-        }
-    };
+    let _next = listener.kill_and_restart().await;
     connection.send_heartbeat();
     // The first keep-alive follows after 25 s.
-    let reason = unharmed.timeout(Millis(15_000), connection.closed()).await.unwrap();
+    let reason = client.env().timeout(Millis(15_000), connection.closed()).await.unwrap();
     assert!(reason.contains("reset the connection"), "{reason}");
 }

@@ -9,6 +9,8 @@ use std::task::{Context, Poll};
 
 use fabric_quic::endpoint::{BindError, Endpoint, EndpointConfig};
 use fabric_quic::env::{BoxFuture, Env, Sockets};
+use fabric_quic::identity::Identity;
+use fabric_quic::pki::Credentials;
 use fabric_quic::service::NoService;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -82,32 +84,60 @@ pub(crate) fn env_with_cable() -> (Env, Arc<AtomicBool>) {
     (env, cut)
 }
 
+/// A controller of `berlin` that can end without a last packet.
+pub(crate) struct KillableController {
+    site: Site,
+    credentials: Credentials,
+    cut: Arc<AtomicBool>,
+    pub(crate) endpoint: Endpoint,
+}
+
+impl KillableController {
+    pub(crate) fn start() -> Self {
+        let (env, cut) = env_with_cable();
+        let site = Site::with_env(env, "berlin");
+        let credentials = site.credentials(&controller("berlin", 1));
+        let endpoint = site.bind(Some(credentials.clone()), Arc::new(NoService));
+        Self { site, credentials, cut, endpoint }
+    }
+
+    /// Another process of the site, which the kill does not affect.
+    pub(crate) fn bind_other(&self, identity: &Identity) -> Endpoint {
+        bind_without_cable(&self.site, ANY_PORT, self.site.credentials(identity)).unwrap()
+    }
+
+    pub(crate) async fn kill_and_restart(self) -> Endpoint {
+        let listen = self.endpoint.local_address();
+        self.cut.store(true, Ordering::SeqCst);
+        drop(self.endpoint);
+        loop {
+            match bind_without_cable(&self.site, listen, self.credentials.clone()) {
+                Ok(next) => return next,
+                Err(BindError::InUse { .. }) => self.site.env.sleep(Millis(5)).await,
+                Err(error) => panic!("{error}"),
+            }
+        }
+    }
+}
+
+fn bind_without_cable(
+    site: &Site,
+    listen: SocketAddr,
+    credentials: Credentials,
+) -> Result<Endpoint, BindError> {
+    let credentials = Some(credentials);
+    let config = EndpointConfig { listen, credentials, trust: site.trust.clone() };
+    Endpoint::bind(&Env::system(), config, Arc::new(NoService))
+}
+
 #[tokio::test]
 async fn restarted_process_resets_its_old_connections() {
-    let (env, cut) = env_with_cable();
-    let berlin = Site::with_env(env, "berlin");
-    let credentials = berlin.credentials(&controller("berlin", 1));
-    let server = berlin.bind(Some(credentials.clone()), Arc::new(NoService));
-    let listen = server.local_address();
-    let unharmed = Env::system();
-    let bind = |listen, credentials| {
-        let config =
-            EndpointConfig { listen, credentials: Some(credentials), trust: berlin.trust.clone() };
-        Endpoint::bind(&unharmed, config, Arc::new(NoService))
-    };
-    let client = bind(ANY_PORT, berlin.credentials(&user("berlin", "admin"))).unwrap();
-    let connection = client.connect(listen, expect_controller("berlin")).await.unwrap();
+    let listener = KillableController::start();
+    let client = listener.bind_other(&user("berlin", "admin"));
+    let address = listener.endpoint.local_address();
+    let connection = client.connect(address, expect_controller("berlin")).await.unwrap();
 
-    // As if it were killed: nothing that it says at its end arrives.
-    cut.store(true, Ordering::SeqCst);
-    drop(server);
-    let _next = loop {
-        match bind(listen, credentials.clone()) {
-            Ok(next) => break next,
-            Err(BindError::InUse { .. }) => unharmed.sleep(Millis(5)).await,
-            Err(error) => panic!("{error}"),
-        }
-    };
+    let _next = listener.kill_and_restart().await;
     assert_eq!(connection.close_reason(), None);
     let error = connection.call(Method::JobSubmit, "", None).await.unwrap_err();
     assert!(error.to_string().contains("reset the connection"), "{error}");
