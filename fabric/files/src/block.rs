@@ -1,5 +1,8 @@
 //! Blocks: the units in which folders are stored, verified and sent. An encoded block is one byte
 //! for its encoding, followed by its content.
+//!
+//! Each block has its own digest. Unlike verified ranges of a whole file, that also lets a changed
+//! upload reuse the blocks of the old one.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,7 @@
 //! Copies files out of a work folder whose job may still write to it.
+//!
+//! The module clones open files with `FICLONE` itself. The crate `reflink-copy` opens by path, but
+//! a job's files have to be opened with `openat2` and the job's rights.
 
 use std::any::Any;
 use std::fs::{DirBuilder, File};

@@ -1,5 +1,8 @@
 //! What a node gets with `restore: own`: its shard as it was saved, and the first shard's common
 //! files at the paths that its own lacks.
+//!
+//! Such a shard is complete by itself: its node sends all files again and marks no deletion.
+//! Otherwise every node would have to read the listings of all others for their marks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,7 @@
 //!
 //! A sandbox has the files in a tmpfs of its mount namespace, which ends with the attempt. Any other
 //! attempt has a private directory in `/dev/shm`, and a link to it in its own directory.
+//! Links to a `memfd` would need no cleanup, but programs that resolve paths fail on them.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, OpenOptions};
