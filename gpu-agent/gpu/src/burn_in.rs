@@ -10,6 +10,17 @@
 //! * Code that may hang or crash with the GPU runs in a child with a deadline: the driver is never
 //!   loaded into the agent. A missed deadline is evidence.
 //! * Results are returned in pinned host memory with checksums, never in the memory under test.
+//!
+//! # Limits
+//! * B300 and GB10 have no test of their own tensor instructions.
+//! * The emulator does not run `wgmma` and `tcgen05`, so their findings are only warnings until a
+//!   real GPU has confirmed the kernels.
+//! * NVLink copies use the copy engine, so no collective operation is tested.
+//! * The power wave loads one GPU, not all GPUs of a node in phase.
+//! * The driver hides the layout of memory rows, so a soak may not disturb adjacent ones.
+//! * A GPU that is partitioned with MIG or shared with MPS has an inconclusive result.
+//! * An unused driver without persistence mode loses its counters, so a burn-in outside an agent
+//!   misses the errors that its own checks caused. An agent's listener holds the driver open.
 
 mod arch;
 mod caches;

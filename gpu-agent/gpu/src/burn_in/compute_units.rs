@@ -1,4 +1,7 @@
 //! Checks the arithmetic units and the tensor cores by a vote among all SMs.
+//!
+//! Every result of a tensor operation enters the digest, because rounding would hide wrong bits in
+//! a longer chain of operations.
 
 use gpu_agent_core::burn_in::Severity;
 use gpu_agent_core::burn_in::tensor::{self, Exact};
