@@ -1,5 +1,8 @@
 //! The platform of a node, and a job's requirements for it. Decision 0015 has the reasons.
 //!
+//! A requirement excludes attribute values instead of requiring one, so that a node need not report
+//! its platform. An inferred architecture may be wrong, so it applies only at peers.
+//!
 //! # Invariant
 //! Whatever a node does not report matches every job.
 

@@ -43,6 +43,7 @@ use crate::state::retry::{PAUSE_MAX, RefusingSite, RetryState};
 use crate::state::{Job, State};
 
 /// Maximum number of places in which a job's working directory or Unix user is tried.
+/// A mistyped directory looks the same as a disk that is not mounted, so the node stays in service.
 pub(crate) const PLACES_MAX: u32 = 4;
 /// Maximum number of consecutive attempts that end through the fault of a node or a site without
 /// costing a retry.
