@@ -9,6 +9,12 @@
 //!                                               ├─ older:       orders + the entries since, signed
 //!                                               └─ unknown:     orders + a request for the list
 //! ```
+//!
+//! A holder that was unreachable gets the update with its first orders, and stores it before it
+//! acts on them. A restored site does not know its holders' digest, so it requests their list,
+//! merges it, and numbers its own above it. Until such a holder reports, the site accepts the keys
+//! that only the newer list revokes. A removed controller can still sign a list, so a merge only
+//! takes rights away, and never revokes a current controller.
 
 use alloc::vec::Vec;
 

@@ -1,5 +1,5 @@
 //! Statements: the usage records that two sites have signed, as lines of JSON.
-//! `specs/manual/reference/usage-records.md` has the format.
+//! `specs/manual/reference/formats.md` has the format.
 //!
 //! # Invariants
 //! * Every release writes the same bytes for a record, because the signatures cover them.

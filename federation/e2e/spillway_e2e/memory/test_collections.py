@@ -11,7 +11,16 @@ from spillway_e2e.harness import Daemon, HarnessError, Site, free_address
 PATIENCE_S = 120
 NODE_FLAGS = ["--listen=127.0.0.1:0", "--address=127.0.0.1"]
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-# These outlast the test. `manual/reference/metrics.md` has the limit of each.
+# These collections outlast the test, and have the following limits.
+# - The Raft log keeps 32 MiB before the last snapshot, and after it 32 MiB or half the state. It
+#   keeps up to four times that while a follower catches up.
+# - `changes.batches` keeps 100,000 changes for readers of events.
+# - `log_index.all` has a log as long as its file exists.
+# - `by_connection` has a store's session until it expires.
+# - `summary.left` has the nodes at the time of the summary's last use.
+# - `tokens` has each token, and each node that has used one, until 30 days after the token's end.
+# - The others have no limit. They grow by a few entries for each removed user or node, purged
+#   account, and former peer with its accounts.
 RETAINED = {
     "agent.store.log_index.all",
     "raft.log",

@@ -5,6 +5,9 @@
 //! ```
 //!
 //! No heartbeat is simulated, so the suspicion is injected. The leader decides all else.
+//!
+//! The goodput of a job that always finds a replacement node is about
+//! `(1 - (fence + start-up + interval / 2) / time between failures) / (1 + save / interval)`.
 
 use specs::site::Terms;
 use specs::unit::Millis;
