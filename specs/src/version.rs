@@ -36,23 +36,31 @@ impl ClusterVersion {
     pub const PEER_PROOFS: Self = Self(8);
     /// Why attempts ended, arrays whose elements share one spec and are cancelled as one, and whether GPUs are taken
     /// out of service by comparison.
+    /// Older agents end their jobs when they stop.
     pub const ENDINGS: Self = Self(9);
     /// Jobs that start on, or end with, their first node; the job features that nodes support; ports that no other job on a
     /// node has.
+    /// Older agents and hosts set no defaults for launchers such as `torchrun`.
     pub const FEATURES: Self = Self(10);
     /// Jobs that start after other jobs, write their output to files or name a reservation; job names with capitals; reboots
     /// and new names of nodes.
+    /// This version also divides GPU classes by memory size, which older peers do not see.
     pub const WORKFLOWS: Self = Self(11);
     /// Users, roles, recorded keys and the audit log: `specs/decisions/0055-users-and-keys.md`.
+    /// Older agents and peers hold no revocation list.
     pub const USERS: Self = Self(12);
     /// Unix users and limits of jobs, and jobs without GPUs:
     /// `specs/decisions/0059-isolation-of-jobs.md`.
+    /// Older agents isolate nothing, so they lend nothing under `--guests isolated`.
     pub const ISOLATION: Self = Self(13);
     /// Container images and registry logins: `specs/decisions/0061-containers.md`.
     pub const IMAGES: Self = Self(14);
     /// Recalls of guests, and the management of peers: `specs/decisions/0062-recalls.md`.
+    /// Older homes ignore the notice, and their recalled jobs end if they have no retries. They
+    /// are not told that a site has left them, and list it as suspected.
     pub const RECALLS: Self = Self(15);
     /// Stores, and the files of jobs: `specs/decisions/0063-files.md`.
+    /// Older agents also keep the timing of a small site, and send whole reports.
     pub const FILES: Self = Self(16);
     /// Built-in stores, log patterns of checkpoints, the results of lost attempts, and the fixed
     /// path of work folders: `specs/decisions/0063-files.md`.
@@ -65,39 +73,56 @@ impl ClusterVersion {
     /// Single sign-on: `specs/decisions/0069-single-sign-on.md`.
     pub const SIGN_ON: Self = Self(20);
     /// Engines, their temporary nodes, and Slurm scripts: `specs/decisions/0070-engines.md`.
+    /// This version also reads Kubernetes Job files. Older peers borrow nothing from engines.
     pub const ENGINES: Self = Self(21);
     /// Sessions in running jobs, and interactive jobs: `specs/decisions/0071-sessions.md`.
+    /// A job that an older agent has started admits no sessions, even after that agent's upgrade.
     pub const SESSIONS: Self = Self(22);
     /// Usage records and budgets: `specs/decisions/0072-usage-records.md`.
+    /// Older agents measure no energy, and older peers sign no usage records.
     pub const USAGE: Self = Self(23);
     /// Repairs of gangs, faults of GPUs, stalls, restarts and goodput:
     /// `specs/decisions/0073-repairs.md`.
+    /// Older hosts blame no GPU or node, and may give claimed GPUs to another home.
     pub const REPAIRS: Self = Self(24);
     /// Two copies of each folder, logs in stores, and restores that keep newer results:
     /// `specs/decisions/0074-copies.md`.
+    /// Older agents and hosts deliver only the last MiB of a task's output, at its end.
     pub const COPIES: Self = Self(25);
     /// Separate networks and secrets for jobs: `specs/decisions/0076-job-networks.md`.
+    /// Older agents separate no networks, so they lend nothing at a site that separates them and
+    /// has `--guests isolated`.
     pub const TENANT_SEPARATION: Self = Self(26);
     /// Engines that keep their users apart: `specs/decisions/0078-requests-that-cannot-start.md`.
+    /// An older home counts as one account on engines, and is billed the time that agents report.
     pub const SHARED_ENGINES: Self = Self(27);
     /// Slurm's commands, and its meaning of resources: `specs/decisions/0081-script-resources.md`.
+    /// Older agents and hosts run scripts whose tasks share all GPUs, and relay no commands.
     pub const SLURM_COMMANDS: Self = Self(28);
     /// Kubernetes workloads and passed pod fields: `specs/decisions/0086-pod-fields.md`.
+    /// Older agents and hosts treat a request as a limit.
     pub const WORKLOADS: Self = Self(29);
     /// Data sets with content, buckets and setup steps: `specs/decisions/0090-data-sets.md`.
     pub const DATA: Self = Self(30);
     /// Elastic gangs, network checks and the failure history of nodes:
     /// `specs/decisions/0096-elastic-size.md`.
+    /// Older agents run no network check, and older hosts run an elastic job only at full size.
     pub const ELASTIC: Self = Self(31);
     /// Rotation of the site key, several identity providers, and rights that end with their groups:
     /// `specs/decisions/0104-site-key-rotation.md`.
+    /// Older agents, peers and clients store no hash of the next key, so a rotation cuts them off.
     pub const KEY_ROTATION: Self = Self(32);
     /// Held GPUs, hard budgets, tenant prices, closed months and notifications:
     /// `specs/decisions/0107-held-gpus.md`.
+    /// Older peers close no month, and take no job of a home that withholds names.
     pub const BILLING: Self = Self(33);
     /// Addresses of jobs, their keys, and notebooks: `specs/decisions/0113-endpoints.md`.
     pub const ENDPOINTS: Self = Self(34);
     /// The unreleased version. All changes until the next release share it.
+    /// It brings numbers for all jobs, default results, outputs that follow a job, the write-back
+    /// of a script's files, placement by architecture, IMEX channels, highest prices, site files,
+    /// members files, corrected countries and shared addresses. Older agents and hosts restore no
+    /// outputs and send no default results, which the job reports as a gap.
     pub const V35: Self = Self(35);
     /// The version after that. Only a build that rehearses an upgrade supports it.
     pub const REHEARSAL: Self = Self(Self::V35.0 + 1);
