@@ -138,12 +138,7 @@ impl GpuTasks {
             return Some(hindered("the GPU is no longer in the node's inventory".into()));
         };
         let tier = Tier::from(request.tier);
-        let seconds_max = self.options.burn_in_seconds;
-        let seconds = match tier {
-            Tier::T0 | Tier::T1 | Tier::T4 => seconds_max.min(tier.work_seconds()),
-            Tier::T2 => seconds_max,
-            Tier::T3 => self.options.soak_minutes.saturating_mul(60),
-        };
+        let seconds = load_seconds(tier, self.options.burn_in_seconds, self.options.soak_minutes);
         let mut seed = [0; 8];
         self.env.random.fill(&mut seed);
         let options = BurnInOptions {
@@ -292,4 +287,27 @@ impl GpuTasks {
 /// The result of a burn-in that could not run, for a reason that would also stop jobs.
 fn hindered(why: String) -> BurnInFindings {
     (Evidence::Hindered { why, stops_jobs: true }, Compared::default())
+}
+
+/// How long a burn-in keeps a GPU under load. An operator or a job can request a soak of a node
+/// that has no length for soaks, and its proof must still mean more than an admission's.
+fn load_seconds(tier: Tier, admission_seconds: u32, soak_minutes: u32) -> u32 {
+    const ADMISSIONS_PER_SOAK: u32 = 30;
+    match tier {
+        Tier::T0 | Tier::T1 | Tier::T4 => admission_seconds.min(tier.work_seconds()),
+        Tier::T2 => admission_seconds,
+        Tier::T3 if soak_minutes == 0 => admission_seconds.saturating_mul(ADMISSIONS_PER_SOAK),
+        Tier::T3 => soak_minutes.saturating_mul(60),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_requested_soak_lasts_half_an_hour_with_default_settings() {
+        assert_eq!(load_seconds(Tier::T3, 60, 0), 30 * 60);
+        assert_eq!(load_seconds(Tier::T3, 60, 5), 5 * 60);
+    }
 }
