@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the packages that `deploy/package.sh deb rpm` made, without installing them. test-package.sh installs them.
 #
-# Needs dpkg, rpm, logrotate and shellcheck.
+# Needs dpkg, rpm, logrotate, Python and shellcheck.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 readonly root=$PWD
@@ -37,6 +37,8 @@ check_files() { # format, directory with the package's files, its units
     check "$1: backups are not configured" lacks '^BACKUP_DIR=' "$2/etc/spillway/backup.env"
     check "$1: the NCCL check is executable" test -x "$2/usr/libexec/spillway/nccl-pair-check"
     check "$1: the removal script is executable" test -x "$2/usr/libexec/spillway/stop-services"
+    check "$1: the book's links work" python3 deploy/check_book.py "$2/usr/share/doc/spillway/manual"
+    check "$1: the examples are complete" diff -r -x __pycache__ specs/examples "$2/usr/share/doc/spillway/examples"
     # The package's account does not exist here.
     grep -v '^ *su ' "$2/etc/logrotate.d/spillway" >"$scratch/logrotate.conf"
     logrotate --debug --state /dev/null "$scratch/logrotate.conf" >"$scratch/logrotate.log" 2>&1 || true
@@ -71,7 +73,7 @@ is_ascending() { # versions…
 check "scripts pass shellcheck" shellcheck -x -P SCRIPTDIR deploy/*.sh deploy/stop-services deploy/debian/spillway.p* \
     deploy/vm/*.sh deploy/helm/spillway/scripts/* gpu-agent/*.sh gpu-agent/daemon/tests/images/build.sh
 # The package runc conflicts with Docker's containerd.io.
-check "the manual installs no runc" lacks 'install .*runc' specs/manual/operate/containers.md
+check "the manual installs no runc" lacks 'install .*runc' specs/manual/operate/isolation.md
 
 dpkg-deb --raw-extract target/package/spillway_*.deb "$scratch/deb"
 check_files deb "$scratch/deb" "$(dirname "$(find "$scratch/deb" -name spillway-agent.service)")"

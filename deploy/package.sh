@@ -6,8 +6,8 @@
 #   deploy/package.sh prometheus                        an image of Debian's, for compose.yaml
 #
 # It builds a release, or takes the programs that lie in the folder BUILT. `deb` needs debhelper, `rpm` needs rpmbuild;
-# `image` needs mmdebstrap, and is loaded if a Docker engine answers. specs/manual/operate/machines.md lists what
-# `--arch` needs.
+# `image` needs mmdebstrap, and is loaded if a Docker engine answers. `--arch` needs a cross compiler and
+# qemu-user-static, and names what is missing. book.sh renders the manual.
 set -euo pipefail
 root="$(cd "$(dirname "$0")/.." && pwd)"
 cd "$root"
@@ -144,6 +144,16 @@ licences() { # components
     done
 }
 
+# Images have no documentation.
+stage_manual() {
+    local doc="$tree/usr/share/doc/spillway"
+    [[ ! -d $doc/manual ]] || return 0
+    deploy/book.sh "$doc/manual"
+    cp -R specs/examples "$doc/"
+    find "$doc/examples" -name __pycache__ -prune -exec rm -r {} +
+    chmod -R u=rwX,go=rX "$doc"
+}
+
 complete_in() { # program, shell, file
     mkdir -p "$tree/$(dirname "$3")"
     "${emulator[@]}" "$1" completion "$2" >"$tree/$3"
@@ -151,6 +161,7 @@ complete_in() { # program, shell, file
 
 deb() {
     local source="$out/source"
+    stage_manual
     # One package is left, so that a pattern names it.
     rm -rf "$source" "$out"/spillway{,-chaos}_*
     mkdir -p "$source"
@@ -169,6 +180,7 @@ deb() {
 
 rpm() {
     local top="$out/rpm"
+    stage_manual
     rm -rf "$top" "$out"/spillway-*.rpm
     mkdir -p "$top"
     rpmbuild -bb --target "$machine" --define "_topdir $top" --define "_rpmdir $out" --define "repository $root" \
@@ -182,6 +194,7 @@ rpm() {
 
 archive() {
     local folder="$out/$name"
+    stage_manual
     rm -rf "$folder"
     mkdir -p "$folder"
     cp -a "$tree/usr/bin" "$tree/usr/share" "$tree/etc" "$folder/"
