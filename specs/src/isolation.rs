@@ -1,5 +1,5 @@
 //! The isolation of jobs on a node: the Unix user that a job runs as, and what a node enforces.
-//! `specs/decisions/0059-isolation-of-jobs.md` has the reasons.
+//! `specs/decisions/isolation.md` has the reasons.
 
 pub mod destination;
 pub mod network;

@@ -18,21 +18,21 @@ pub struct ClusterVersion(pub u32);
 impl ClusterVersion {
     /// The initial version of a site, and the version of a controller that reports none.
     pub const FIRST: Self = Self(1);
-    /// Accounts and quota: `specs/decisions/0017-queueing.md`.
+    /// Accounts and quota: `specs/decisions/queueing.md`.
     pub const QUEUEING: Self = Self(2);
-    /// The health of GPUs: `specs/decisions/0019-gpu-health.md`.
+    /// The health of GPUs: `specs/decisions/gpu-health.md`.
     pub const HEALTH: Self = Self(3);
-    /// Jobs that are stopped for others: `specs/decisions/0020-preemption.md`.
+    /// Jobs that are stopped for others: `specs/decisions/queueing.md`.
     pub const PREEMPTION: Self = Self(4);
-    /// Burn-ins that a site agrees on: `specs/decisions/0022-burn-ins-of-a-site.md`.
+    /// Burn-ins that a site agrees on: `specs/decisions/gpu-health.md`.
     pub const BURN_INS: Self = Self(5);
     /// Costs of places, and more requirements of jobs:
-    /// `specs/decisions/0023-placement-over-sites.md`.
+    /// `specs/decisions/placement.md`.
     pub const SITES: Self = Self(6);
     /// Job requirements beyond a GPU count, at home and at peers: the tier and age of proofs, CPU
     /// and memory on loans, and reservations.
     pub const DEMANDS: Self = Self(7);
-    /// Proofs of GPUs that peers show each other: `specs/decisions/0027-proofs-shown-to-peers.md`.
+    /// Proofs of GPUs that peers show each other: `specs/decisions/gpu-health.md`.
     pub const PEER_PROOFS: Self = Self(8);
     /// Why attempts ended, arrays whose elements share one spec and are cancelled as one, and whether GPUs are taken
     /// out of service by comparison.
@@ -46,77 +46,77 @@ impl ClusterVersion {
     /// and new names of nodes.
     /// This version also divides GPU classes by memory size, which older peers do not see.
     pub const WORKFLOWS: Self = Self(11);
-    /// Users, roles, recorded keys and the audit log: `specs/decisions/0055-users-and-keys.md`.
+    /// Users, roles, recorded keys and the audit log: `specs/decisions/access.md`.
     /// Older agents and peers hold no revocation list.
     pub const USERS: Self = Self(12);
     /// Unix users and limits of jobs, and jobs without GPUs:
-    /// `specs/decisions/0059-isolation-of-jobs.md`.
+    /// `specs/decisions/isolation.md`.
     /// Older agents isolate nothing, so they lend nothing under `--guests isolated`.
     pub const ISOLATION: Self = Self(13);
-    /// Container images and registry logins: `specs/decisions/0061-containers.md`.
+    /// Container images and registry logins: `specs/decisions/isolation.md`.
     pub const IMAGES: Self = Self(14);
-    /// Recalls of guests, and the management of peers: `specs/decisions/0062-recalls.md`.
+    /// Recalls of guests, and the management of peers: `specs/decisions/leases.md`.
     /// Older homes ignore the notice, and their recalled jobs end if they have no retries. They
     /// are not told that a site has left them, and list it as suspected.
     pub const RECALLS: Self = Self(15);
-    /// Stores, and the files of jobs: `specs/decisions/0063-files.md`.
+    /// Stores, and the files of jobs: `specs/decisions/files.md`.
     /// Older agents also keep the timing of a small site, and send whole reports.
     pub const FILES: Self = Self(16);
     /// Built-in stores, log patterns of checkpoints, the results of lost attempts, and the fixed
-    /// path of work folders: `specs/decisions/0063-files.md`.
+    /// path of work folders: `specs/decisions/files.md`.
     pub const STORES: Self = Self(17);
     /// Complete purges of accounts, owners of data sets, Unix names of users, and the expiry of cost
-    /// figures: `specs/decisions/0065-tenants.md`.
+    /// figures: `specs/decisions/access.md`.
     pub const TENANTS: Self = Self(18);
-    /// Jobs that wait for a new registry login: `specs/decisions/0061-containers.md`.
+    /// Jobs that wait for a new registry login: `specs/decisions/isolation.md`.
     pub const LOGIN_WAITS: Self = Self(19);
-    /// Single sign-on: `specs/decisions/0069-single-sign-on.md`.
+    /// Single sign-on: `specs/decisions/access.md`.
     pub const SIGN_ON: Self = Self(20);
-    /// Engines, their temporary nodes, and Slurm scripts: `specs/decisions/0070-engines.md`.
+    /// Engines, their temporary nodes, and Slurm scripts: `specs/decisions/engines.md`.
     /// This version also reads Kubernetes Job files. Older peers borrow nothing from engines.
     pub const ENGINES: Self = Self(21);
-    /// Sessions in running jobs, and interactive jobs: `specs/decisions/0071-sessions.md`.
+    /// Sessions in running jobs, and interactive jobs: `specs/decisions/sessions.md`.
     /// A job that an older agent has started admits no sessions, even after that agent's upgrade.
     pub const SESSIONS: Self = Self(22);
-    /// Usage records and budgets: `specs/decisions/0072-usage-records.md`.
+    /// Usage records and budgets: `specs/decisions/usage.md`.
     /// Older agents measure no energy, and older peers sign no usage records.
     pub const USAGE: Self = Self(23);
     /// Repairs of gangs, faults of GPUs, stalls, restarts and goodput:
-    /// `specs/decisions/0073-repairs.md`.
+    /// `specs/decisions/gangs.md`.
     /// Older hosts blame no GPU or node, and may give claimed GPUs to another home.
     pub const REPAIRS: Self = Self(24);
     /// Two copies of each folder, logs in stores, and restores that keep newer results:
-    /// `specs/decisions/0074-copies.md`.
+    /// `specs/decisions/files.md`.
     /// Older agents and hosts deliver only the last MiB of a task's output, at its end.
     pub const COPIES: Self = Self(25);
-    /// Separate networks and secrets for jobs: `specs/decisions/0076-job-networks.md`.
+    /// Separate networks and secrets for jobs: `specs/decisions/isolation.md`.
     /// Older agents separate no networks, so they lend nothing at a site that separates them and
     /// has `--guests isolated`.
     pub const TENANT_SEPARATION: Self = Self(26);
-    /// Engines that keep their users apart: `specs/decisions/0078-requests-that-cannot-start.md`.
+    /// Engines that keep their users apart: `specs/decisions/engines.md`.
     /// An older home counts as one account on engines, and is billed the time that agents report.
     pub const SHARED_ENGINES: Self = Self(27);
-    /// Slurm's commands, and its meaning of resources: `specs/decisions/0081-script-resources.md`.
+    /// Slurm's commands, and its meaning of resources: `specs/decisions/batch-scripts.md`.
     /// Older agents and hosts run scripts whose tasks share all GPUs, and relay no commands.
     pub const SLURM_COMMANDS: Self = Self(28);
-    /// Kubernetes workloads and passed pod fields: `specs/decisions/0086-pod-fields.md`.
+    /// Kubernetes workloads and passed pod fields: `specs/decisions/kubernetes.md`.
     /// Older agents and hosts treat a request as a limit.
     pub const WORKLOADS: Self = Self(29);
-    /// Data sets with content, buckets and setup steps: `specs/decisions/0090-data-sets.md`.
+    /// Data sets with content, buckets and setup steps: `specs/decisions/inputs.md`.
     pub const DATA: Self = Self(30);
     /// Elastic gangs, network checks and the failure history of nodes:
-    /// `specs/decisions/0096-elastic-size.md`.
+    /// `specs/decisions/gangs.md`.
     /// Older agents run no network check, and older hosts run an elastic job only at full size.
     pub const ELASTIC: Self = Self(31);
     /// Rotation of the site key, several identity providers, and rights that end with their groups:
-    /// `specs/decisions/0104-site-key-rotation.md`.
+    /// `specs/decisions/certificates.md`.
     /// Older agents, peers and clients store no hash of the next key, so a rotation cuts them off.
     pub const KEY_ROTATION: Self = Self(32);
     /// Held GPUs, hard budgets, tenant prices, closed months and notifications:
-    /// `specs/decisions/0107-held-gpus.md`.
+    /// `specs/decisions/usage.md`.
     /// Older peers close no month, and take no job of a home that withholds names.
     pub const BILLING: Self = Self(33);
-    /// Addresses of jobs, their keys, and notebooks: `specs/decisions/0113-endpoints.md`.
+    /// Addresses of jobs, their keys, and notebooks: `specs/decisions/endpoints.md`.
     pub const ENDPOINTS: Self = Self(34);
     /// The unreleased version. All changes until the next release share it.
     /// It brings numbers for all jobs, default results, outputs that follow a job, the write-back

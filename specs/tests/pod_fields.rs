@@ -19,9 +19,9 @@ empty value counts as absent.
 | fate | meaning |
 | --- | --- |
 | translated | The field becomes a [setting of the job](../use/kubernetes.md), which can run at every site. |
-| passed | The field is [added to the pod](../operate/pod-fields.md). The job runs only on a Kubernetes engine of its home. |
+| passed | The field is [added to the pod](../operate/kubernetes.md#pod-fields). The job runs only on a Kubernetes engine of its home. |
 | ignored | The field has no effect, and a note names it. |
-| refused | The job is not accepted, unless the row names a [permission](../operate/pod-fields.md#permissions) that the engine has. |
+| refused | The job is not accepted, unless the row names a [permission](../operate/kubernetes.md#pod-fields) that the engine has. |
 ";
 
 fn groups() -> Vec<&'static FieldGroup> {
@@ -80,7 +80,7 @@ fn each_permission_is_used_and_explained() {
     let mut used = BTreeSet::new();
     for row in groups().into_iter().flat_map(|group| group.rows) {
         if let RowFate::NeedsPermission(name) = row.fate {
-            assert!(include_str!("../manual/operate/pod-fields.md").contains(&format!("`{name}`")));
+            assert!(include_str!("../manual/operate/kubernetes.md").contains(&format!("`{name}`")));
             used.insert(name);
         }
     }

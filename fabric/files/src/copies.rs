@@ -1,4 +1,5 @@
-//! A sender's questions about the copies of a folder that it has sent. See decision 0074.
+//! A sender's questions about the copies of a folder that it has sent. See
+//! `specs/decisions/files.md`.
 
 use fabric_quic::connection::Connection;
 use fabric_quic::env::Env;

@@ -79,9 +79,8 @@ fn readme_job_prints_the_output_in_the_readme() {
 }
 
 #[test]
-fn two_sites_are_joined_by_hand() {
-    // A new environment has pip, so this test needs no package index.
-    run_script("start.md", &commands(&read_page("start.md")).replace("numpy", "pip"));
+fn the_tutorial_spills_and_recalls_a_job() {
+    run("start.md");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Sends messages about jobs and budgets. It is a client of the site (decision 0112).
+//! Sends messages about jobs and budgets. It is a client of the site (`specs/decisions/web.md`).
 //!
 //! ```text
 //!   the site's events ──▶ tracker ──▶ outbox ──▶ mail or webhook

@@ -1,5 +1,6 @@
-//! The images of a node. Podman pulls and stores them; it never runs them. Decision 0061 has the
-//! reasons, and the manual's page `operate/containers.md` has the behaviour.
+//! The images of a node. Podman pulls and stores them; it never runs them.
+//! `specs/decisions/isolation.md` has the reasons, and the manual's page `operate/isolation.md`
+//! has the behaviour.
 //!
 //! ```text
 //!   supervisor ─ thread: ImagePull ─▶ podman pull ─▶ images/stores/<key>/storage

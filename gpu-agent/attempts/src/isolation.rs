@@ -1,5 +1,6 @@
-//! Isolates the tasks of an attempt from the node and from other attempts. Decision 0059 has the
-//! reasons, and the manual's page `operate/isolation.md` has the behaviour.
+//! Isolates the tasks of an attempt from the node and from other attempts.
+//! `specs/decisions/isolation.md` has the reasons, and the manual's page `operate/isolation.md` has
+//! the behaviour.
 //!
 //! ```text
 //!   agent:       Isolator ── IsolationPlan ─┐   which user, limits, GPUs and cgroups

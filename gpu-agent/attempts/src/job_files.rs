@@ -1,5 +1,5 @@
 //! The files that travel with a job: fetches them before an attempt starts, and sends its
-//! checkpoints and results to a store. `specs/decisions/0063-files.md` describes the protocol.
+//! checkpoints and results to a store. `specs/decisions/files.md` describes the protocol.
 //!
 //! ```text
 //!   store ─download─▶ staging/<lease> ─▶ work folder ─collector─▶ outbox/<lease> ─sender─▶ store

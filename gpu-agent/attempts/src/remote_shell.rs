@@ -1,6 +1,6 @@
 //! The remote shell of a gang: a program with the interface of `ssh HOST COMMAND`, which `mpirun`
-//! uses to start its daemons. Decision 0048 describes the protocol and its failures.
-//! As `ssh`, it serves MPIJobs. The steps of batch scripts start their tasks through it.
+//! uses to start its daemons. `specs/decisions/attempts.md` describes the protocol and its
+//! failures. As `ssh`, it serves MPIJobs. The steps of batch scripts start their tasks through it.
 //!
 //! ```text
 //!   mpirun ─▶ spillway-rsh ──Unix socket──▶ own supervisor: hosts, port, gang key

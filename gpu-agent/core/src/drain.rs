@@ -1,4 +1,5 @@
-//! Decides how long the SIGTERM of an exposed job waits for its open requests (decision 0116).
+//! Decides how long the SIGTERM of an exposed job waits for its open requests
+//! (`specs/decisions/endpoints.md`).
 
 use specs::unit::{Instant, Millis};
 

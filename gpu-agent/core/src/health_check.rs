@@ -1,4 +1,5 @@
-//! When the operator's health check runs, and which attempts wait for it. See decision 0099.
+//! When the operator's health check runs, and which attempts wait for it. See
+//! `specs/decisions/node-health.md`.
 //!
 //! # Invariants
 //! * An attempt that is ordered after a job's end waits for a check that began after that end.

@@ -1,4 +1,5 @@
-//! The agent's part in a reboot: it runs the command at most once for each order (decision 0050).
+//! The agent's part in a reboot: it runs the command at most once for each order
+//! (`specs/decisions/node-health.md`).
 
 use alloc::format;
 use alloc::string::String;

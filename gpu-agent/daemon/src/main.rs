@@ -254,7 +254,7 @@ struct BurnInArgs {
 
 #[derive(Args)]
 struct ReplayArgs {
-    /// The matrices of the step, written by the job; specs/manual/reference/gpu-checks.md describes
+    /// The matrices of the step, written by the job; specs/manual/operate/gpus.md describes
     /// the format.
     #[arg(value_name = "FILE")]
     file: PathBuf,

@@ -1,4 +1,5 @@
-//! How an engine starts a delivery (decision 0079), and how that process confines itself.
+//! How an engine starts a delivery (`specs/decisions/engines.md`), and how that process confines
+//! itself.
 
 mod confinement;
 

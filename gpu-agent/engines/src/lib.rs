@@ -1,5 +1,5 @@
 //! The clusters from which an engine requests temporary nodes: Slurm and Kubernetes.
-//! `specs/decisions/0070-engines.md` describes the protocol.
+//! `specs/decisions/engines.md` describes the protocol.
 //!
 //! ```text
 //!   leader ◀─reports, orders─▶ engine ──submit, list, cancel──▶ cluster

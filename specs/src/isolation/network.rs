@@ -1,5 +1,5 @@
 //! The networks of jobs: a site's policy, what a node reports, and what it is ordered to allow.
-//! `specs/decisions/0076-job-networks.md` has the protocol.
+//! `specs/decisions/isolation.md` has the protocol.
 
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -1,5 +1,5 @@
 //! The files that travel with a job: its inputs, its outputs and its checkpoints.
-//! `specs/decisions/0063-files.md` describes the protocol.
+//! `specs/decisions/files.md` describes the protocol.
 
 use alloc::format;
 use alloc::string::String;

@@ -1,5 +1,5 @@
 //! The jobs that keep the submission folder of a batch script in step with the script's copy of it.
-//! They are ordinary jobs without GPUs at the script's home. See decision 0063.
+//! They are ordinary jobs without GPUs at the script's home. See `specs/decisions/files.md`.
 //!
 //! ```text
 //!   dependencies hold ─▶ collect ─▶ script, at any site ─▶ write back ─▶ dependent jobs

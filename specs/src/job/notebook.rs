@@ -1,5 +1,5 @@
 //! Notebooks: jobs with a personal endpoint, whose checkpoint is their user's folder. See
-//! `specs/decisions/0117-notebooks.md`.
+//! `specs/decisions/sessions.md`.
 
 use super::files::is_within;
 use super::{JobSpec, JobSpecError};

@@ -1,5 +1,5 @@
 //! Which files are a job's results, and which of them its next attempt gets.
-//! `specs/decisions/0063-files.md` describes the protocol.
+//! `specs/decisions/files.md` describes the protocol.
 
 use alloc::string::String;
 

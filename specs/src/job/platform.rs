@@ -1,4 +1,4 @@
-//! The platform of a node, and a job's requirements for it. Decision 0015 has the reasons.
+//! The platform of a node, and a job's requirements for it.
 //!
 //! A requirement excludes attribute values instead of requiring one, so that a node need not report
 //! its platform. An inferred architecture may be wrong, so it applies only at peers.

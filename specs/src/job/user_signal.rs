@@ -1,4 +1,4 @@
-//! The signals that users send to running batch scripts (decision 0083).
+//! The signals that users send to running batch scripts (`specs/decisions/batch-scripts.md`).
 
 use crate::id::Revision;
 

@@ -1,5 +1,5 @@
 //! The messages by which two sites agree that months have no further records. See
-//! `specs/decisions/0111-closing-months.md`.
+//! `specs/decisions/usage.md`.
 
 use alloc::vec::Vec;
 

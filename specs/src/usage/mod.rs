@@ -1,6 +1,6 @@
 //! What attempts consume: the readings of agents, the records of sites, and the budgets of
 //! accounts. All figures are whole numbers, so that every controller and both sites compute the
-//! same ones. See `specs/decisions/0072-usage-records.md`.
+//! same ones. See `specs/decisions/usage.md`.
 
 mod batch;
 mod budget;

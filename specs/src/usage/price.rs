@@ -1,5 +1,5 @@
 //! What a site charges its own tenants. None of it is sent to a peer. See
-//! `specs/decisions/0110-tenant-prices.md`.
+//! `specs/decisions/usage.md`.
 
 use alloc::string::String;
 

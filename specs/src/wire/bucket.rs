@@ -1,5 +1,5 @@
 //! Imports from buckets and exports to them, between a home's leader and its stores.
-//! `specs/decisions/0094-buckets.md` describes the protocol.
+//! `specs/decisions/inputs.md` describes the protocol.
 
 use alloc::string::String;
 use alloc::vec::Vec;

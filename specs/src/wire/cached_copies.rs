@@ -1,5 +1,5 @@
 //! Messages about the copies that no log records: the caches of nodes, and the folders that a
-//! host's stores keep for other homes. `specs/decisions/0093-cached-copies.md` has the protocol.
+//! host's stores keep for other homes. `specs/decisions/inputs.md` has the protocol.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! The replicas and the addresses of endpoints. See `specs/decisions/0113-endpoints.md`.
+//! The replicas and the addresses of endpoints. See `specs/decisions/endpoints.md`.
 
 use alloc::format;
 use alloc::string::String;

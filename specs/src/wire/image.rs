@@ -1,5 +1,5 @@
 //! Messages about container images, between agents, controllers and peers.
-//! `specs/decisions/0061-containers.md` describes the protocol.
+//! `specs/decisions/isolation.md` describes the protocol.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! The requests that a running batch script sends to its home (decision 0082).
+//! The requests that a running batch script sends to its home (`specs/decisions/batch-scripts.md`).
 
 use crate::codec::Blob;
 use crate::id::{CallId, Epoch, JobId, LeaseId};

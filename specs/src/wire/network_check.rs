@@ -1,4 +1,4 @@
-//! Messages of the check of the network between nodes. `specs/decisions/0098-network-checks.md`
+//! Messages of the check of the network between nodes. `specs/decisions/node-health.md`
 //! describes the protocol.
 
 use alloc::string::String;

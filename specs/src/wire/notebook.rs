@@ -1,4 +1,4 @@
-//! Notebooks, and a site's settings for them. See `specs/decisions/0117-notebooks.md`.
+//! Notebooks, and a site's settings for them. See `specs/decisions/sessions.md`.
 
 use alloc::format;
 use alloc::string::String;

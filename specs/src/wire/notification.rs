@@ -1,4 +1,4 @@
-//! What the sender of notifications reads (decision 0112).
+//! What the sender of notifications reads (`specs/decisions/web.md`).
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,5 +1,5 @@
 //! How the output of tasks reaches the job's home: its tail through controllers, and segments of a
-//! longer log through stores. See decision 0047.
+//! longer log through stores. See `specs/decisions/files.md`.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,5 +1,5 @@
 //! Messages about the files of attempts, between agents, stores, controllers and peers.
-//! `specs/decisions/0063-files.md` describes the protocol.
+//! `specs/decisions/files.md` describes the protocol.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

@@ -1,4 +1,4 @@
-//! Messages about the large inputs in the caches of nodes. `specs/decisions/0092-prefetch.md`
+//! Messages about the large inputs in the caches of nodes. `specs/decisions/inputs.md`
 //! describes the protocol.
 
 use alloc::vec::Vec;

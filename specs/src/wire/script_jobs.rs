@@ -1,4 +1,5 @@
-//! The requests behind `squeue`, `sacct`, `scancel`, `scontrol` and `sinfo` (decision 0083).
+//! The requests behind `squeue`, `sacct`, `scancel`, `scontrol` and `sinfo`
+//! (`specs/decisions/batch-scripts.md`).
 //!
 //! A client changes jobs in two steps: it lists them, and then names the attempts that it has seen.
 

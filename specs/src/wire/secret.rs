@@ -1,5 +1,5 @@
 //! The secrets of accounts, between clients, controllers, agents and peers.
-//! `specs/decisions/0077-secrets.md` describes the protocol.
+//! `specs/decisions/secrets.md` describes the protocol.
 
 use alloc::format;
 use alloc::vec::Vec;

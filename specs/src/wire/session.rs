@@ -1,4 +1,4 @@
-//! Sessions: commands and forwarded ports in a running job. `specs/decisions/0071-sessions.md`
+//! Sessions: commands and forwarded ports in a running job. `specs/decisions/sessions.md`
 //! describes the protocol.
 
 use alloc::string::String;

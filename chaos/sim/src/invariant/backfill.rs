@@ -29,7 +29,8 @@ pub(crate) fn check(
     for claim in claims.filter(|claim| !claim.is_cpu_only) {
         let Claim { job: owner, nodes, ends_at, .. } = claim;
         earlier.push(*owner);
-        // A job that waits for its inputs has its GPUs in the plan, and may yield them (decision 0092).
+        // A job that waits for its inputs has its GPUs in the plan, and may yield them
+        // (`specs/decisions/inputs.md`).
         if leader.waits_for_inputs(*owner) || assignments.iter().any(|it| it.job == *owner) {
             continue;
         }

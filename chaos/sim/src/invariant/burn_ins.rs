@@ -1,6 +1,7 @@
 //! Burn-in rules. No new attempt starts on a GPU between a burn-in request and the result of a
 //! burn-in that began after the request. No burn-in runs without a permit. Permits and quarantines
-//! stay within the site's limits. Source: the design, promise S8 and section 9; decision 0022.
+//! stay within the site's limits. Source: the design, promise S8 and section 9;
+//! `specs/decisions/gpu-health.md`.
 
 use federation_core::{Command, Gpu, PermitKind, State};
 use specs::gpu::{GpuState, HealthLimits, QUARANTINED_FEW, QUARANTINES_SPAN};

@@ -1,5 +1,5 @@
 //! A leader's capacity index equals one that is rebuilt from the state.
-//! Source: `federation_core::Leader::check_capacity`; decision 0015.
+//! Source: `federation_core::Leader::check_capacity`; `specs/decisions/placement.md`.
 
 use federation_core::{Leader, State};
 

@@ -1,5 +1,5 @@
 //! Once a site has closed a month with a peer, neither countersigns another record of it. The close
-//! leads to all of its batches, and both sites get it. Source: decision 0111.
+//! leads to all of its batches, and both sites get it. Source: `specs/decisions/usage.md`.
 
 use std::collections::BTreeSet;
 

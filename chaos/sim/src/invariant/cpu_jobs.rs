@@ -1,6 +1,6 @@
 //! Jobs without GPUs run at home, within their accounts' CPU limits, and within the room that GPUs
-//! leave. A job that asks for more than its GPUs' share yields to them. Source: decision 0060. The
-//! rules are reimplemented here.
+//! leave. A job that asks for more than its GPUs' share yields to them. Source:
+//! `specs/decisions/placement.md`. The rules are reimplemented here.
 
 use federation_core::{Command, JobPhase, Lease, LeasePlan, Node, State};
 use specs::id::{AccountId, JobId, NodeId};

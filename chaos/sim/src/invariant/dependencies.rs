@@ -1,6 +1,6 @@
 //! A job enters the queue exactly when its conditions hold, and ends exactly when one can no longer
 //! hold. The rule is evaluated here from the ends of all named jobs, without the records that
-//! `apply` keeps. Source: decision 0049.
+//! `apply` keeps. Source: `specs/decisions/queueing.md`.
 
 use federation_core::{Job, JobPhase, State};
 use specs::id::JobId;

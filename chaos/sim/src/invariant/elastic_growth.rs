@@ -1,5 +1,5 @@
 //! A job below its full size grows once it is alone and its host has room. When faults stop, one
-//! endless job continues until it cannot grow any further. Source: decisions 0096 and 0097.
+//! endless job continues until it cannot grow any further. Source: `specs/decisions/gangs.md`.
 
 use federation_core::{Job, JobPhase, job_state};
 use specs::id::{GpuClass, JobId};

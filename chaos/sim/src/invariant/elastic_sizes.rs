@@ -1,6 +1,6 @@
 //! An attempt of an elastic job has one of the job's sizes, and keeps it. Engines and older peers get
 //! the full size. Each growth in a row doubles the run time before the next one, up to a limit.
-//! Source: decisions 0096 and 0097.
+//! Source: `specs/decisions/gangs.md`.
 
 use federation_core::{Job, State};
 use gpu_agent_core::KnownAttempt;

@@ -1,5 +1,5 @@
 //! An endpoint's replicas are its running jobs, each runs where it can be reached, and a gateway
-//! enters no other job. Source: decision 0113.
+//! enters no other job. Source: `specs/decisions/endpoints.md`.
 
 use federation_core::{
     FolderCaller, Job, Principal, State, authorize_session, endpoint_replicas, job_state,

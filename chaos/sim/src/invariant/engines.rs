@@ -1,6 +1,6 @@
 //! A temporary node is enrolled by one agent, and runs only the attempt of its request. An engine
 //! keeps to its limits, and cancels no allocation under an attempt that is to run. Nothing
-//! remains in a cluster after faults stop. Source: decision 0070.
+//! remains in a cluster after faults stop. Source: `specs/decisions/engines.md`.
 
 use federation_core::{Command, Reply, State};
 use gpu_agent_core::KnownAttempt;

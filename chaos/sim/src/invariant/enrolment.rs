@@ -1,5 +1,5 @@
 //! A multi-node enrolment token never replaces a live node, and enrols at most its maximum number
-//! of nodes. Source: decision 0041.
+//! of nodes. Source: `specs/decisions/certificates.md`.
 
 use federation_core::State;
 use specs::codec::Blob;

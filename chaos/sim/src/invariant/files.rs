@@ -1,4 +1,5 @@
-//! The promises about the files of jobs, and the ground truth that they use. Source: decision 0063.
+//! The promises about the files of jobs, and the ground truth that they use. Source:
+//! `specs/decisions/files.md`.
 
 pub(crate) mod checkpoints;
 pub(crate) mod copies;

@@ -1,5 +1,5 @@
 //! An attempt whose GPU had a hardware fault is not recorded as the job's own failure, unless that
-//! GPU's node was lost before it could report. Source: decision 0073.
+//! GPU's node was lost before it could report. Source: `specs/decisions/gangs.md`.
 
 use federation_core::{Command, State};
 use specs::wire::agent::Cause;

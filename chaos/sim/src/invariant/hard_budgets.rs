@@ -1,6 +1,7 @@
 //! The jobs of an account stop within seconds after its hard budget is spent, or within a loan term
 //! more during a fault. They lose no retry, and wait until it is raised. `l1_recovery` and
-//! `files::checkpoints` check that they continue from their checkpoints. Source: decision 0109.
+//! `files::checkpoints` check that they continue from their checkpoints. Source:
+//! `specs/decisions/usage.md`.
 
 use federation_core::{Job, State};
 use specs::id::AccountId;

@@ -1,5 +1,5 @@
 //! Each account's records agree within 1 % with the GPUs that it has held, and with the part that it
-//! has used. Source: decisions 0107 and 0108. The count reads no meter and no charge.
+//! has used. Source: `specs/decisions/usage.md`. The count reads no meter and no charge.
 //!
 //! Two kinds of time may or may not be recorded: that of a node that its site has given up, and that
 //! between a change in a reservation and the leader's next poll.

@@ -1,5 +1,5 @@
 //! On a node that separates networks, no job begins to use the node's network while a job of another
-//! account or site does. Source: decision 0076.
+//! account or site does. Source: `specs/decisions/isolation.md`.
 
 use federation_core::{Lease, State};
 use specs::id::NodeId;

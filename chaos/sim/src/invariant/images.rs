@@ -1,5 +1,5 @@
 //! The tasks of an attempt start only when all its nodes have the same image, and a registry login
-//! reaches only peers that it was shared with. Source: decision 0061.
+//! reaches only peers that it was shared with. Source: `specs/decisions/isolation.md`.
 
 use federation_core::{CredentialKey, State};
 use gpu_agent_core::KnownAttempt;

@@ -1,5 +1,6 @@
 //! At one site, a Unix user id belongs to one account and an account has one id. Under `--guests
-//! isolated`, no guest starts on a node that does not isolate it. Source: decision 0059.
+//! isolated`, no guest starts on a node that does not isolate it. Source:
+//! `specs/decisions/isolation.md`.
 
 use gpu_agent_core::KnownAttempt;
 use specs::isolation::RunAs;

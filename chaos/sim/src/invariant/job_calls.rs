@@ -1,5 +1,5 @@
 //! Only a job's running attempt acts for it. Its requeue or its cancellation holds, however the
-//! attempt then ends. Source: decision 0082.
+//! attempt then ends. Source: `specs/decisions/batch-scripts.md`.
 
 use federation_core::{AttemptKey, Command, Job, JobPhase, State};
 use specs::version::ClusterVersion;

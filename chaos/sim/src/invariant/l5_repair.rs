@@ -1,5 +1,5 @@
 //! L5: a gang that has lost a node or a GPU keeps its other nodes and their ranks, and is placed
-//! again as soon as a replacement is free. Source: decision 0073.
+//! again as soon as a replacement is free. Source: `specs/decisions/gangs.md`.
 //!
 //! The gangs follow from their attempts, not from the leader's claims. Only gangs that need nothing
 //! but GPUs are checked, at sites without quotas.

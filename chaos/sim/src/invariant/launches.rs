@@ -1,5 +1,5 @@
 //! An attempt starts only on an agent that supports its features, a driver starts after its
-//! workers, and attempts on one node have different ports. Source: decision 0048.
+//! workers, and attempts on one node have different ports. Source: `specs/decisions/attempts.md`.
 
 use specs::id::LeaseId;
 use specs::wire::agent::Launch;

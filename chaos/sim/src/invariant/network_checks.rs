@@ -1,6 +1,6 @@
 //! A network check blames no node with a good link, and withdraws few nodes. At an undisturbed site
 //! it keeps a large gang off the only broken link. L1 requires that it releases every gang. Source:
-//! decision 0098.
+//! `specs/decisions/node-health.md`.
 
 use federation_core::{Command, Reply, State, checked_gang_nodes};
 use specs::unit::Millis;

@@ -1,5 +1,5 @@
-//! A node's history has only failures of that node. A program's exit blames none. Source: decision
-//! 0100.
+//! A node's history has only failures of that node. A program's exit blames none. Source:
+//! `specs/decisions/node-health.md`.
 
 use federation_core::State;
 use specs::wire::failure::NodeFailureKind;

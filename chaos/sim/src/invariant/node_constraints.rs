@@ -1,6 +1,6 @@
 //! A gang's nodes meet its requirements, at home and at peers: each has the requested attributes
-//! and platform, and they share a rack if required. Source: decisions 0015 and 0004. The rule is reimplemented
-//! here.
+//! and platform, and they share a rack if required. Source: `specs/decisions/leases.md` and
+//! `specs/decisions/placement.md`. The rule is reimplemented here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ fn sum<'a>(needs: impl Iterator<Item = &'a NodeRequirements>) -> (u64, u64) {
 }
 
 /// The processes on a node request at most its CPU and memory. Guests request at most the share
-/// that is proportional to the GPUs granted to their home. Source: decision 0025.
+/// that is proportional to the GPUs granted to their home. Source: `specs/decisions/leases.md`.
 fn beside(world: &World, part: &Executing, process: &Process) -> BrokenProperties {
     let node = world.node(part.at);
     let site = &world.sites[part.at.site];

@@ -1,6 +1,6 @@
 //! At equal prices, no job that is ready waits while a host that it may use has offered it room for a
-//! minute. Source: decision 0023. Only plain jobs are judged, because an offer says nothing of nodes'
-//! attributes, proofs or files.
+//! minute. Source: `specs/decisions/placement.md`. Only plain jobs are judged, because an offer
+//! says nothing of nodes' attributes, proofs or files.
 
 use std::collections::BTreeMap;
 

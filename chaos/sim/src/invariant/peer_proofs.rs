@@ -1,6 +1,6 @@
 //! A home uses only granted GPUs whose proofs it has verified, and never records a proof as younger
-//! than its host reports. Source: the design's contract on proofs, decision 0027. The rules are
-//! reimplemented here.
+//! than its host reports. Source: the design's contract on proofs, `specs/decisions/gpu-health.md`.
+//! The rules are reimplemented here.
 
 use std::collections::BTreeSet;
 

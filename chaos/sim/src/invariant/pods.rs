@@ -1,6 +1,6 @@
 //! Gangs with fixed ports never share a node, and no guest has passed fields. A gang's master decides
-//! its result, unless the site has recorded a worker's failure before. Source: decisions 0086 and
-//! 0087.
+//! its result, unless the site has recorded a worker's failure before. Source:
+//! `specs/decisions/kubernetes.md`.
 
 use federation_core::{Lease, State};
 use specs::job::JobSpec;

@@ -1,5 +1,6 @@
 //! The heartbeats of a quiet node count for less than a lease, and not once it has orders to fetch.
-//! While they count, no second machine takes the node's name. Source: decision 0064.
+//! While they count, no second machine takes the node's name. Source:
+//! `specs/decisions/large-sites.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
 //! A requested reboot happens once, on an empty machine, and within the limit of its request. The
-//! site records it as completed only if the machine has booted since. Source: decision 0050.
+//! site records it as completed only if the machine has booted since. Source:
+//! `specs/decisions/node-health.md`.
 
 use std::collections::BTreeMap;
 

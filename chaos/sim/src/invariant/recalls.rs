@@ -1,5 +1,5 @@
 //! A guest keeps the terms of its admission, a recall costs its job no retry, and a peering ends
-//! only when nothing runs under it. Source: decision 0062.
+//! only when nothing runs under it. Source: `specs/decisions/leases.md`.
 
 use federation_core::{Command, JobPhase, Lease, RecallReason, State, StopReason};
 use specs::id::SiteId;

@@ -1,7 +1,7 @@
 //! Reserved nodes belong to their account. No plan starts another account's job on one, unless the
 //! job's time limit ends it before the reservation begins. A guest starts only if it can be gone by
-//! then, and no two reservations overlap on a node. Source: decision 0026; Slurm's reservations. The rule is
-//! reimplemented here.
+//! then, and no two reservations overlap on a node. Source: `specs/decisions/queueing.md`; Slurm's
+//! reservations. The rule is reimplemented here.
 
 use federation_core::{Command, JobPhase, Lease, Reservation, State};
 use specs::id::{AccountId, LeaseId, NodeId};

@@ -1,4 +1,5 @@
-//! A restart stops only the attempt that it names, and costs no retry. Source: decision 0073.
+//! A restart stops only the attempt that it names, and costs no retry. Source:
+//! `specs/decisions/gangs.md`.
 
 use federation_core::{Command, Job, State, job_state};
 use specs::version::ClusterVersion;

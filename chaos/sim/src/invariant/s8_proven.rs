@@ -1,6 +1,7 @@
 //! S8: only proven GPUs run jobs. A job starts on a GPU only if, according to its agent, the GPU
 //! has passed a burn-in and is not bad. A job that requires a tier or a maximum age starts only on
-//! GPUs that meet it, at home and at peers. Source: the design, promise S8, and decision 0024.
+//! GPUs that meet it, at home and at peers. Source: the design, promise S8, and
+//! `specs/decisions/gpu-health.md`.
 
 use gpu_agent_core::KnownAttempt;
 use specs::gpu::{GpuReport, GpuState};

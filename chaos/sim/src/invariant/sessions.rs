@@ -1,5 +1,5 @@
 //! A session reaches only the attempt that it names, and only from that attempt's home. Source:
-//! decision 0071.
+//! `specs/decisions/sessions.md`.
 
 use federation_core::{FolderCaller, Principal, SessionPlace, State, locate_session};
 use gpu_agent_core::KnownAttempt;

@@ -1,5 +1,5 @@
 //! Each attempt is counted once, for the time that it ran. Two honest sites sign the same records,
-//! and dispute none. Source: decision 0072.
+//! and dispute none. Source: `specs/decisions/usage.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

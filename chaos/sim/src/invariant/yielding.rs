@@ -1,7 +1,7 @@
 //! Only a job that declares `spec.resume` is displaced or called back, and only after it has run
 //! long enough. It is displaced only by a job of its account and priority with less service, and
 //! called back only if it resumes at any site. It loses no retry, and it is not stopped again after
-//! a stop without a checkpoint. Source: decision 0058.
+//! a stop without a checkpoint. Source: `specs/decisions/queueing.md`.
 
 use federation_core::{Attempt, Command, Job, JobPhase, State, YieldReason};
 use specs::job::JobSpec;

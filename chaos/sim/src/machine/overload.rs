@@ -1,5 +1,6 @@
 //! Leaders that cannot keep up with their agents: they drop all reports and heartbeats, and know
-//! it. Such a leader suspects only nodes that have been silent for a lease. Source: decision 0064.
+//! it. Such a leader suspects only nodes that have been silent for a lease. Source:
+//! `specs/decisions/large-sites.md`.
 
 use federation_core::{Command, State};
 use specs::unit::Instant;

@@ -130,7 +130,7 @@ async fn verify(app: &App, format: FormatArgs) -> Outcome<()> {
     let mut verified = copies.iter().filter_map(|copy| copy.outcome.as_ref().ok());
     if verified.any(|verified| !verified.defects.is_empty()) {
         return Err(Failure::new(FaultCode::Internal, "a copy of the audit log is not intact")
-            .with_hint("keep that controller's directory `audit` as evidence; see the manual"));
+            .with_hint("keep that controller's directory `audit` as evidence; see the manual's page \"Users and access\""));
     }
     if copies.iter().any(|copy| copy.outcome.is_err()) {
         return Err(Failure::new(

@@ -1,4 +1,4 @@
-//! Starts, finds and stops notebooks. See `specs/decisions/0117-notebooks.md`.
+//! Starts, finds and stops notebooks. See `specs/decisions/sessions.md`.
 
 use serde_json::json;
 use specs::fault::FaultCode;

@@ -1,5 +1,5 @@
 //! Turns the call of a running job into a request of its submitter, or passes it to the job's home
-//! (decision 0082).
+//! (`specs/decisions/batch-scripts.md`).
 
 use std::sync::Arc;
 

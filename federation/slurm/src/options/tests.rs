@@ -18,7 +18,7 @@ This page lists what Spillway does with each option and variable of `sbatch` and
 | treatment | meaning |
 | --- | --- |
 | honoured | The option works as in Slurm, with the stated differences. |
-| passed | A [Slurm engine](../operate/engines.md) gives the option to its cluster. Other sites ignore it with a note, unless its row says otherwise. |
+| passed | A [Slurm engine](../operate/slurm.md) gives the option to its cluster. Other sites ignore it with a note, unless its row says otherwise. |
 | ignored | The option has no effect, and a note at submission names it. |
 | refused | The submission or the step fails with this advice. |
 

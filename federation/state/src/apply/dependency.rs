@@ -2,7 +2,7 @@
 //! can no longer hold.
 //!
 //! Both happen in the command that ends the awaited job. The home records the end of each of its
-//! jobs, wherever the job ran, so no other site takes part. See decision 0049.
+//! jobs, wherever the job ran, so no other site takes part. See `specs/decisions/queueing.md`.
 
 use alloc::string::String;
 use alloc::vec::Vec;

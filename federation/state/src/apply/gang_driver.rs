@@ -1,5 +1,5 @@
 //! Gangs with a driver: the tasks of the first node decide how the job ends, and the other nodes
-//! are its workers. See decision 0048.
+//! are its workers. See `specs/decisions/attempts.md`.
 
 use specs::id::NodeId;
 use specs::job::JobSpec;

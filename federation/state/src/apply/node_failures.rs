@@ -1,4 +1,4 @@
-//! Records the failures for which a node is blamed (decision 0100).
+//! Records the failures for which a node is blamed (`specs/decisions/node-health.md`).
 //!
 //! # Invariants
 //! * Below [`ClusterVersion::ELASTIC`] nothing here changes the state.

@@ -1,4 +1,4 @@
-//! Pushes, changes and removes data sets. `specs/decisions/0090-data-sets.md` has the reasons.
+//! Pushes, changes and removes data sets. `specs/decisions/inputs.md` has the reasons.
 //!
 //! # Invariants
 //! * A folder is deleted with the last version that names it, unless it is an active job's upload.

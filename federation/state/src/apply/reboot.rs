@@ -1,4 +1,4 @@
-//! Reboots of nodes (decision 0050).
+//! Reboots of nodes (`specs/decisions/node-health.md`).
 //!
 //! ```text
 //!   RequestReboots ─▶ queued ─AdvanceReboots─▶ draining ─OrderReboot─▶ rebooting ─EndReboot─▶ in service

@@ -1,4 +1,4 @@
-//! Records the signals that users send to running attempts (decision 0083).
+//! Records the signals that users send to running attempts (`specs/decisions/batch-scripts.md`).
 //!
 //! ```text
 //!   SignalJob ─▶ Lease ─▶ NodeOrders ─▶ the supervisors of the attempt

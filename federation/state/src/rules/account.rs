@@ -1,4 +1,4 @@
-//! Tells an account from earlier accounts of the same name. See `specs/decisions/0065-tenants.md`.
+//! Tells an account from earlier accounts of the same name. See `specs/decisions/access.md`.
 
 use alloc::format;
 

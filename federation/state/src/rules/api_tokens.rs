@@ -1,4 +1,4 @@
-//! The limits and the lineage of the tokens that users create (decision 0103).
+//! The limits and the lineage of the tokens that users create (`specs/decisions/access.md`).
 
 use alloc::vec::Vec;
 

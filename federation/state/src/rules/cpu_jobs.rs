@@ -1,4 +1,5 @@
-//! The room for jobs without GPUs ("CPU jobs") on a node. Decision 0060 has the reasons.
+//! The room for jobs without GPUs ("CPU jobs") on a node. `specs/decisions/placement.md` has the
+//! reasons.
 //!
 //! ```text
 //!   spare     = node − what its jobs with GPUs hold − the shares of idle and granted GPUs

@@ -1,4 +1,5 @@
-//! When an elastic job grows, and which nodes it claims between two attempts (decision 0096).
+//! When an elastic job grows, and which nodes it claims between two attempts
+//! (`specs/decisions/gangs.md`).
 //!
 //! # Invariants
 //! * A queued job has its smallest size. A placed one has the size of its attempt.

@@ -1,4 +1,4 @@
-//! The conditions under which a key or a pass enters its endpoint (decision 0114).
+//! The conditions under which a key or a pass enters its endpoint (`specs/decisions/endpoints.md`).
 
 use alloc::format;
 

@@ -1,4 +1,4 @@
-//! The end of rights that come from groups (decision 0101).
+//! The end of rights that come from groups (`specs/decisions/access.md`).
 
 use alloc::format;
 use alloc::string::String;

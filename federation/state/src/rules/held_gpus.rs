@@ -1,5 +1,5 @@
 //! The GPUs that an exclusive job keeps from others: all working GPUs of its nodes. See
-//! `specs/decisions/0107-held-gpus.md`.
+//! `specs/decisions/usage.md`.
 //!
 //! # Invariants
 //! * The number is fixed when the attempt is placed.

@@ -1,4 +1,4 @@
-//! The rights of a running job that acts for its submitter (decision 0082).
+//! The rights of a running job that acts for its submitter (`specs/decisions/batch-scripts.md`).
 
 use alloc::vec;
 

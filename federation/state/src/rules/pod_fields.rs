@@ -1,5 +1,5 @@
-//! Which engines accept the fields that a job passes to its pods (decision 0086). The table of
-//! fields may change between releases, so `apply` must not use this module.
+//! Which engines accept the fields that a job passes to its pods (`specs/decisions/kubernetes.md`).
+//! The table of fields may change between releases, so `apply` must not use this module.
 
 use alloc::format;
 use alloc::string::String;

@@ -1,5 +1,5 @@
 //! The shapes of a batch script, or of a job with `--nodes auto`: its nodes and their GPUs, for each
-//! size of node. Decision 0081 has the reasons.
+//! size of node. `specs/decisions/batch-scripts.md` has the reasons.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! The visitors of another user's jobs at an address (decision 0114).
+//! The visitors of another user's jobs at an address (`specs/decisions/endpoints.md`).
 //!
 //! Only one submitter shares an address at a time, and a user with a job there reaches only its own.
 //! Otherwise a colleague could attract visitors by exposing a job under the same name.

@@ -1,5 +1,5 @@
 //! Decides which user a person at the OpenID provider is, and with which rights. The leader and
-//! `apply` both call [`plan_sign_in`]. See `specs/decisions/0069-single-sign-on.md`.
+//! `apply` both call [`plan_sign_in`]. See `specs/decisions/access.md`.
 
 use alloc::collections::BTreeSet;
 use alloc::format;

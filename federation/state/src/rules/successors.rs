@@ -1,4 +1,4 @@
-//! What a job inherits from the running job that submits it (decision 0082).
+//! What a job inherits from the running job that submits it (`specs/decisions/batch-scripts.md`).
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};

@@ -1,5 +1,5 @@
 //! When a job with `spec.resume` yields its GPUs: it is displaced by a job of its account, or it is
-//! called back from a peer (decision 0058).
+//! called back from a peer (`specs/decisions/queueing.md`).
 //!
 //! Where a few jobs use most of the GPU time, a job that has run long is likely to run longer
 //! still. So jobs are ranked in levels of the GPU-seconds that they have used (least attained

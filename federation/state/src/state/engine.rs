@@ -1,4 +1,4 @@
-//! Engines, and their requests for temporary nodes: `specs/decisions/0070-engines.md`.
+//! Engines, and their requests for temporary nodes: `specs/decisions/engines.md`.
 
 use alloc::boxed::Box;
 use alloc::string::String;

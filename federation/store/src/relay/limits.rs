@@ -53,7 +53,7 @@ pub(super) fn check_limits<'a>(
     check_limit(open, SESSION_STREAMS_MAX, "in total")
 }
 
-/// A tenant holds at most as many streams as it leaves free, as in decision 0119.
+/// A tenant holds at most as many streams as it leaves free, as in `specs/decisions/web.md`.
 fn free_serving_streams<'a>(
     new: &StreamGroup<'_>,
     serving: impl Iterator<Item = StreamGroup<'a>>,

@@ -1,5 +1,5 @@
 //! Lists the folders that the store keeps for other homes, and deletes those that are obsolete. See
-//! decision 0093.
+//! `specs/decisions/inputs.md`.
 
 use std::sync::Arc;
 

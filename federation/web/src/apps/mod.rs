@@ -1,4 +1,5 @@
-//! The gateway to endpoints: it passes requests for `LABEL.DOMAIN` on to jobs (decision 0115).
+//! The gateway to endpoints: it passes requests for `LABEL.DOMAIN` on to jobs
+//! (`specs/decisions/endpoints.md`).
 //!
 //! # Invariants
 //! * A request is sent to a job at most once.

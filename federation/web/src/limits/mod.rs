@@ -1,4 +1,4 @@
-//! Divides the server's resources among tenants. See `specs/decisions/0119-shared-server.md`.
+//! Divides the server's resources among tenants. See `specs/decisions/web.md`.
 
 mod connections;
 mod shares;

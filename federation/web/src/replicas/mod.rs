@@ -1,4 +1,4 @@
-//! The sessions to the replicas of endpoints (decision 0115).
+//! The sessions to the replicas of endpoints (`specs/decisions/endpoints.md`).
 //!
 //! ```text
 //!   table ─▶ endpoint: lookups, choice ─▶ replica: session, probes, drain ─▶ link: connections

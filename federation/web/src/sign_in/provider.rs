@@ -1,5 +1,5 @@
 //! The authorization code flow. The browser's cookie holds all of its state, and the leader verifies
-//! the ID token. See `specs/decisions/0069-single-sign-on.md`.
+//! the ID token. See `specs/decisions/access.md`.
 
 use axum::response::Response;
 use fabric_quic::env::Env;

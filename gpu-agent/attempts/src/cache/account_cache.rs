@@ -1,4 +1,4 @@
-//! The cache folders that the jobs of an account share on this node (decision 0095).
+//! The cache folders that the jobs of an account share on this node (`specs/decisions/inputs.md`).
 //!
 //! ```text
 //!   account-caches/<owner>             a link to the folder that new attempts get

@@ -1,5 +1,5 @@
-//! The unpacked data sets and uploads that a node keeps for later attempts. Decision 0091 has the
-//! reasons.
+//! The unpacked data sets and uploads that a node keeps for later attempts.
+//! `specs/decisions/inputs.md` has the reasons.
 //!
 //! ```text
 //!   store ─fill─▶ entry ─┬─ read-only mount ─▶ a data set of an isolated attempt

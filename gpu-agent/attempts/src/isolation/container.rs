@@ -1,5 +1,5 @@
-//! The container of an attempt: the namespaces of its sandbox, built from an image. Decision 0061
-//! has the reasons.
+//! The container of an attempt: the namespaces of its sandbox, built from an image.
+//! `specs/decisions/isolation.md` has the reasons.
 //!
 //! ```text
 //!   1 id_map     a user namespace: root is the job's user, other ids are a range of that user

@@ -1,5 +1,5 @@
-//! Separates the networks of jobs. Decision 0076 has the reasons, and the manual's page
-//! `operate/networks.md` has the behaviour.
+//! Separates the networks of jobs. `specs/decisions/isolation.md` has the reasons, and the manual's
+//! page `operate/isolation.md` has the behaviour.
 //!
 //! ```text
 //!   agent        node ── probe

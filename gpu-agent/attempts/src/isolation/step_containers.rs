@@ -1,4 +1,5 @@
-//! The containers that the steps of a batch script ask for. Decision 0084 has the reasons.
+//! The containers that the steps of a batch script ask for. `specs/decisions/batch-scripts.md` has
+//! the reasons.
 //!
 //! # Invariants
 //! * A request comes from the job, and passes the checks of a job with an image.

@@ -1,4 +1,5 @@
-//! Fills the input cache on the leader's orders, and reports its large entries. See decision 0092.
+//! Fills the input cache on the leader's orders, and reports its large entries. See
+//! `specs/decisions/inputs.md`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
-//! The agent's side of sessions (decision 0071). The supervisor starts the command or connects to
-//! the port, and hands over the descriptors. The agent copies between them and the store.
+//! The agent's side of sessions (`specs/decisions/sessions.md`). The supervisor starts the command
+//! or connects to the port, and hands over the descriptors. The agent copies between them and the
+//! store.
 //!
 //! ```text
 //!   store ══stream══ agent ──attempts/<lease>/sessions──▶ supervisor ─▶ command, or listener

@@ -1,5 +1,5 @@
-//! The tasks that the `srun` of a Slurm cluster starts for a batch script (decision 0084). They are
-//! not descendants of the supervisor.
+//! The tasks that the `srun` of a Slurm cluster starts for a batch script
+//! (`specs/decisions/batch-scripts.md`). They are not descendants of the supervisor.
 
 use std::env;
 use std::ffi::OsString;

@@ -1,4 +1,5 @@
-//! Passes the requests of Slurm's commands from a batch script to the agent (decision 0082).
+//! Passes the requests of Slurm's commands from a batch script to the agent
+//! (`specs/decisions/batch-scripts.md`).
 
 mod successor;
 

@@ -1,4 +1,5 @@
-//! `sbatch`, `squeue` and their relatives inside a batch script (decision 0082).
+//! `sbatch`, `squeue` and their relatives inside a batch script
+//! (`specs/decisions/batch-scripts.md`).
 
 use std::ffi::OsString;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Steps in a container, and steps that the `srun` of a Slurm cluster starts (decision 0084).
+//! Steps in a container, and steps that the `srun` of a Slurm cluster starts
+//! (`specs/decisions/batch-scripts.md`).
 //!
 //! Each task of such a step is a relay, which has the task's variables and streams. Layout, GPUs,
 //! output files and signals therefore work as for any step.

@@ -1,5 +1,5 @@
-//! The supervisor's side of sessions (decision 0071). A thread opens each stream, because a spawn
-//! may hang. The main thread then follows it without blocking.
+//! The supervisor's side of sessions (`specs/decisions/sessions.md`). A thread opens each stream,
+//! because a spawn may hang. The main thread then follows it without blocking.
 
 mod command;
 mod interactive;

@@ -1,4 +1,4 @@
-//! The setup step of an attempt, which holds back the tasks (decision 0095).
+//! The setup step of an attempt, which holds back the tasks (`specs/decisions/inputs.md`).
 
 use std::fs::{self, File};
 use std::io::{self, Write};

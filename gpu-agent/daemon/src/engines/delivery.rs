@@ -1,5 +1,5 @@
 //! Delivers what the temporary nodes of one request have left on shared storage, and removes their
-//! directories. See decision 0079.
+//! directories. See `specs/decisions/engines.md`.
 //!
 //! A delivery has the rights of the job's user and the identities of its nodes. It has none of the
 //! engine's. Deliberately absent: everything that starts or signals a process.

@@ -1,5 +1,5 @@
 //! Lists the node's cached inputs and the cache folders of accounts, and deletes those that are
-//! obsolete (decision 0093).
+//! obsolete (`specs/decisions/inputs.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Passes the calls of batch scripts from their supervisors to a controller (decision 0082).
+//! Passes the calls of batch scripts from their supervisors to a controller
+//! (`specs/decisions/batch-scripts.md`).
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! This node's part in checking the network to one partner (decision 0098).
+//! This node's part in checking the network to one partner (`specs/decisions/node-health.md`).
 //!
 //! # Invariants
 //! * The node listens only while its orders name a pair.

@@ -1,5 +1,5 @@
 //! Uploads the output of tasks to the job's home while they run, so that it outlives this node. See
-//! decision 0047.
+//! `specs/decisions/files.md`.
 //!
 //! The upload of an ended attempt is retried for at most a day, also by the agent's next process. It
 //! does not delay the report of the attempt's end. An agent that leaves waits for pending uploads.

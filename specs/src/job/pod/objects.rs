@@ -1,5 +1,5 @@
 //! The ConfigMaps that travel with a job, and the Secrets that its account provides.
-//! `specs/decisions/0088-kubernetes-objects.md` describes how they reach a container.
+//! `specs/decisions/kubernetes.md` describes how they reach a container.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;

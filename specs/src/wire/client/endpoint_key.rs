@@ -1,5 +1,5 @@
 //! The credentials that enter one endpoint: bearer keys, and the passes of browsers. See
-//! `specs/decisions/0114-endpoint-access.md`.
+//! `specs/decisions/endpoints.md`.
 
 use alloc::string::String;
 use alloc::vec::Vec;

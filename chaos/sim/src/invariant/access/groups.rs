@@ -1,6 +1,6 @@
 //! No key of a user has a right that its groups have lacked at any time since its last sign-in, or
 //! any right after the time limit. Jobs and the other users are not affected, and a sign-in restores
-//! access. Source: decision 0101.
+//! access. Source: `specs/decisions/access.md`.
 
 use federation_core::{Command, KeyHolder, SignIn, User};
 use specs::id::UserId;

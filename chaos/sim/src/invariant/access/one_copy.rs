@@ -7,7 +7,8 @@ use crate::access::world::AccessWorld;
 use crate::invariant::BrokenProperties;
 
 pub(crate) fn on_start(world: &AccessWorld, agent: usize, job: JobId) -> BrokenProperties {
-    // Decision 0011 states this limit: a controller acts on its old state until it notices.
+    // `specs/decisions/restore.md` states this limit: a controller acts on its old state until it
+    // notices.
     if world.rollback.may_run_two_copies() {
         return Vec::new();
     }

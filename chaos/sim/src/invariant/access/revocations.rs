@@ -1,6 +1,6 @@
 //! No key has more rights than the model allows, and no revoked key of a node is accepted. The
 //! model includes the losses of every merged list, and in the end those that any holder knows.
-//! Source: decision 0011; a backup is older than the list.
+//! Source: `specs/decisions/restore.md`; a backup is older than the list.
 
 use federation_core::{KeyCheck, check_node_key};
 

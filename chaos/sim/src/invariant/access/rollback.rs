@@ -1,6 +1,6 @@
 //! A controller that was rolled back begins a recovery after the first report that proves it, and
 //! issues nothing from its old state after that report. No other controller begins one. A recovery
-//! outlasts every lease and loan from before it. Source: decision 0011.
+//! outlasts every lease and loan from before it. Source: `specs/decisions/restore.md`.
 
 use federation_core::{Alarm, Command};
 use specs::id::Revision;

@@ -1,5 +1,5 @@
 //! After any restores, both sites have the same signed batches, and no day of an attempt counts
-//! twice. Source: decision 0072.
+//! twice. Source: `specs/decisions/usage.md`.
 
 use std::collections::BTreeSet;
 

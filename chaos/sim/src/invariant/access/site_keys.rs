@@ -1,6 +1,6 @@
 //! The site and its holders move only forwards, and only to the keys that the operator has
 //! prepared. Nothing that a removed controller has or signs outlasts a rotation, and no job notices
-//! one. Source: decisions 0104 and 0105.
+//! one. Source: `specs/decisions/certificates.md`.
 
 use specs::id::KeyId;
 

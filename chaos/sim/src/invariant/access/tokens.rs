@@ -1,5 +1,5 @@
 //! A user's own token has at most the rights of its creator, and ends in time. An expired token
-//! leaves the state after 30 days, and no sooner. Source: decision 0103.
+//! leaves the state after 30 days, and no sooner. Source: `specs/decisions/access.md`.
 
 use federation_core::Command;
 use specs::unit::{Millis, Timestamp};

@@ -1,6 +1,6 @@
 //! Keys reach only the stores of their home, for the tasks of their account. An endpoint is in a
 //! country that the job allows. A job that succeeds exports all its results, after the account's
-//! earlier exports to that place. Source: decision 0094.
+//! earlier exports to that place. Source: `specs/decisions/inputs.md`.
 
 use federation_core::{Job, State};
 use specs::id::{Country, JobId};

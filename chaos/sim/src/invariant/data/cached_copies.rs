@@ -1,5 +1,5 @@
 //! When faults stop, an input that its home has deleted or forbidden leaves the stores of hosts and the
-//! caches of nodes. Source: decision 0093.
+//! caches of nodes. Source: `specs/decisions/inputs.md`.
 
 use specs::job::files::FolderId;
 

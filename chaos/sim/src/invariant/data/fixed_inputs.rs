@@ -1,5 +1,5 @@
 //! Every attempt starts with the versions that its job was admitted with, and with the files of one
-//! complete import. Source: decisions 0090 and 0094.
+//! complete import. Source: `specs/decisions/inputs.md`.
 
 use federation_core::{Reply, State};
 use gpu_agent_core::KnownAttempt;

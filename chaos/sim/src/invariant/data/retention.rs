@@ -1,5 +1,5 @@
 //! A home keeps the current versions, the inputs of active jobs, and the results that wait for their
-//! export. Only a forced removal or a lost disk takes them. Source: decisions 0090 and 0094.
+//! export. Only a forced removal or a lost disk takes them. Source: `specs/decisions/inputs.md`.
 
 use federation_core::{Command, State};
 use specs::job::files::FolderId;

@@ -1,5 +1,5 @@
 //! A data set reaches only the sites that its residency allows, and only the jobs of its readers. The
-//! rules are reimplemented here. Source: decision 0090.
+//! rules are reimplemented here. Source: `specs/decisions/inputs.md`.
 //!
 //! Rules change, and a transfer that was ordered earlier may still arrive. Orders and placements are
 //! therefore compared with the present rules, and arrivals with all rules so far.

@@ -1,4 +1,5 @@
-//! No task of a gang starts before the setup step has succeeded on all nodes. Source: decision 0095.
+//! No task of a gang starts before the setup step has succeeded on all nodes. Source:
+//! `specs/decisions/inputs.md`.
 
 use specs::id::LeaseId;
 

@@ -1,6 +1,6 @@
 //! The loss of one store's disk loses no confirmed folder, and leaves a checkpoint to each job that
 //! has had one with two copies. In the end each folder has two copies, and no result is lost while
-//! its node lives. Source: decision 0074.
+//! its node lives. Source: `specs/decisions/files.md`.
 
 use federation_core::{Command, State, StoredCheckpoint, StoredPart};
 use specs::id::JobId;

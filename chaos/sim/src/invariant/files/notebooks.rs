@@ -1,5 +1,5 @@
 //! A notebook starts after its earlier jobs have ended, with their latest save. The save of a stop
-//! has arrived by then, unless its holders were silent. Source: decision 0117.
+//! has arrived by then, unless its holders were silent. Source: `specs/decisions/sessions.md`.
 
 use federation_core::{Job, State};
 use specs::id::{Epoch, JobId};

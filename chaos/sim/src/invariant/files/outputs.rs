@@ -1,6 +1,6 @@
 //! S10: an attempt starts with what the earlier ones wrote to the outputs, and the results have all
 //! of it, unless the job has a gap. A stop with notice causes no gap, unless its holders were silent.
-//! Source: decision 0063.
+//! Source: `specs/decisions/files.md`.
 
 use std::collections::BTreeSet;
 

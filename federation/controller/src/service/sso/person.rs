@@ -1,4 +1,4 @@
-//! Reads what a provider states about a person. See `specs/decisions/0102-providers.md`.
+//! Reads what a provider states about a person. See `specs/decisions/access.md`.
 
 use federation_core::{ID_TOKEN_AGE_MAX, State, VerifiedClaims, plan_sign_in, users_of};
 use federation_oidc::id_token::{self, Expected, SigningKeys};

@@ -1,5 +1,5 @@
 //! What follows the attempt of a request: its nodes or its engine deliver the files, and the request
-//! is deleted. See decision 0079.
+//! is deleted. See `specs/decisions/engines.md`.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,4 +1,5 @@
-//! Ends the parts of leases on temporary nodes with their cluster's reason. See decision 0080.
+//! Ends the parts of leases on temporary nodes with their cluster's reason. See
+//! `specs/decisions/engines.md`.
 //!
 //! # Invariants
 //! * A part ends without its agent only if its own machine has confirmed the end of its own

@@ -1,4 +1,4 @@
-//! The leader's view of stores and of files in transit. See decision 0063.
+//! The leader's view of stores and of files in transit. See `specs/decisions/files.md`.
 
 pub(crate) mod buckets;
 pub(crate) mod copy_targets;

@@ -1,5 +1,5 @@
 //! Orders the copies between the stores of this site: second copies, replacements for lost ones, and
-//! the moves of a store that is being removed. See decision 0074.
+//! the moves of a store that is being removed. See `specs/decisions/files.md`.
 //!
 //! Folders that a sender waits for are copied first. A sweep over all folders finds the others. It
 //! runs after a store or a copy has changed, and repeats while it leaves work undone.

@@ -1,4 +1,5 @@
-//! The jobs whose large inputs are copied to nodes before they get GPUs. See decision 0092.
+//! The jobs whose large inputs are copied to nodes before they get GPUs. See
+//! `specs/decisions/inputs.md`.
 //!
 //! # Invariants
 //! * Nothing here is in the log. An attempt fetches what its nodes lack, so an error costs only time.

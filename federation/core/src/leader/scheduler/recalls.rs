@@ -63,7 +63,8 @@ impl RecallPlanner {
                 || (lease.stop.is_none() && may_stop && is_recallable(lease, at))
         });
         let guests: Vec<_> = guests.collect();
-        // Other guests leave jobs without GPUs as much room as idle GPUs do (decision 0060).
+        // Other guests leave jobs without GPUs as much room as idle GPUs do
+        // (`specs/decisions/placement.md`).
         let uses_networks = host_network::applies(state)
             && state.guest_leases().any(|lease| lease.spec.uses_host_network());
         let can_block = uses_networks || guests.iter().any(|lease| lease.spec.needs.exclusive);

@@ -1,4 +1,4 @@
-//! The reusable tokens that users create for themselves (decision 0103).
+//! The reusable tokens that users create for themselves (`specs/decisions/access.md`).
 //!
 //! # Invariants
 //! * A token has at most the role that its creator had.

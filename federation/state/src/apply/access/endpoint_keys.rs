@@ -1,4 +1,4 @@
-//! Adds and removes the keys and passes of endpoints (decision 0114).
+//! Adds and removes the keys and passes of endpoints (`specs/decisions/endpoints.md`).
 
 use alloc::format;
 use alloc::vec::Vec;

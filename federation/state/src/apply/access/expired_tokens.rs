@@ -1,4 +1,4 @@
-//! Removes the records of expired tokens, sessions and invitations (decision 0103).
+//! Removes the records of expired tokens, sessions and invitations (`specs/decisions/access.md`).
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,4 @@
-//! Takes away rights that have come from groups (decision 0101).
+//! Takes away rights that have come from groups (`specs/decisions/access.md`).
 //!
 //! # Invariants
 //! * Only a sign-in adds such rights, or lifts a suspension: the recorded groups may be stale.

@@ -1,4 +1,4 @@
-//! The commands that a running job may send for its submitter (decision 0082).
+//! The commands that a running job may send for its submitter (`specs/decisions/batch-scripts.md`).
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;

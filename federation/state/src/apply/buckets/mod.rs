@@ -1,4 +1,4 @@
-//! Endpoints, imports and exports. See decision 0094.
+//! Endpoints, imports and exports. See `specs/decisions/inputs.md`.
 //!
 //! ```text
 //!   waiting ─▶ running ─┬─▶ done

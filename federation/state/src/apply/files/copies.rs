@@ -1,4 +1,5 @@
-//! Drops surplus copies and checkpoints, and records the loss of checkpoints. See decision 0074.
+//! Drops surplus copies and checkpoints, and records the loss of checkpoints. See
+//! `specs/decisions/files.md`.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};

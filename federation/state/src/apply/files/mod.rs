@@ -1,4 +1,4 @@
-//! Stores, folders and the files of jobs in the log. See decision 0063.
+//! Stores, folders and the files of jobs in the log. See `specs/decisions/files.md`.
 
 mod carried_outputs;
 pub(crate) mod copies;

@@ -1,4 +1,5 @@
-//! Records the starts and the saves of notebooks, and deletes their folders. See decision 0117.
+//! Records the starts and the saves of notebooks, and deletes their folders. See
+//! `specs/decisions/sessions.md`.
 
 use alloc::boxed::Box;
 use alloc::format;

@@ -1,5 +1,5 @@
 //! Stops the jobs of an account whose hard budget is spent. See
-//! `specs/decisions/0109-hard-budgets.md`.
+//! `specs/decisions/usage.md`.
 //!
 //! # Invariants
 //! * No job of the account is placed while its budget has the mark, so one command stops them all.

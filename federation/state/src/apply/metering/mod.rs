@@ -1,4 +1,4 @@
-//! Usage records and budgets. See `specs/decisions/0072-usage-records.md`.
+//! Usage records and budgets. See `specs/decisions/usage.md`.
 //!
 //! ```text
 //!   host:  readings ─▶ meter ─▶ record ─┬─▶ outbox ═ batch ═▶ home: unbilled loan ─▶ journal

@@ -1,4 +1,4 @@
-//! Rules for imports from buckets and exports to them. See decision 0094.
+//! Rules for imports from buckets and exports to them. See `specs/decisions/inputs.md`.
 
 pub mod endpoints;
 pub mod tries;

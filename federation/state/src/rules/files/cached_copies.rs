@@ -1,5 +1,5 @@
 //! Decides which copies in the caches of nodes, and in the stores of a host, are obsolete. See
-//! decision 0093.
+//! `specs/decisions/inputs.md`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

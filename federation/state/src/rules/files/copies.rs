@@ -1,4 +1,4 @@
-//! The rules for second copies. See decision 0074.
+//! The rules for second copies. See `specs/decisions/files.md`.
 
 use alloc::format;
 use alloc::string::String;

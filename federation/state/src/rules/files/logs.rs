@@ -1,4 +1,4 @@
-//! Which output a home keeps, and what it tells a node about it. See decision 0047.
+//! Which output a home keeps, and what it tells a node about it. See `specs/decisions/files.md`.
 
 use alloc::format;
 use alloc::vec::Vec;

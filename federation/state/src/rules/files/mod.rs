@@ -1,4 +1,4 @@
-//! The rules for stores and the files of jobs. See decision 0063.
+//! The rules for stores and the files of jobs. See `specs/decisions/files.md`.
 
 pub mod access;
 pub mod cached_copies;

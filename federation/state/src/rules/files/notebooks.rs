@@ -1,4 +1,5 @@
-//! The folder of a notebook, which passes from each of its jobs to the next. See decision 0117.
+//! The folder of a notebook, which passes from each of its jobs to the next. See
+//! `specs/decisions/sessions.md`.
 //!
 //! # Invariants
 //! * Of a notebook's jobs, at most one has neither ended nor been cancelled.

@@ -1,4 +1,4 @@
-//! The GPUs of a reservation that no job holds. See `specs/decisions/0108-unused-reservations.md`.
+//! The GPUs of a reservation that no job holds. See `specs/decisions/usage.md`.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};

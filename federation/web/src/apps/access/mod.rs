@@ -1,4 +1,4 @@
-//! Decides who enters an endpoint. See `specs/decisions/0114-endpoint-access.md`.
+//! Decides who enters an endpoint. See `specs/decisions/endpoints.md`.
 //!
 //! # Invariants
 //! * A job receives no key, pass or token, and sets no cookie for another host.

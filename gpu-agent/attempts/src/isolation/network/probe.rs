@@ -25,7 +25,7 @@ pub const KERNEL_ADVICE: &str = "use Linux 5.15 or later with nftables and cgrou
     container, add CAP_NET_ADMIN and a writable /proc/sys/net";
 pub(super) const FORWARD_PROBLEM: &str = "a firewall drops forwarded packets";
 const FORWARD_ADVICE: &str = "allow forwarding for the interfaces `spw+`; beside Docker, add \
-    the three rules `iptables -I DOCKER-USER …` from the manual's page \"Networks of jobs\"";
+    the three rules `iptables -I DOCKER-USER …` from the manual's page \"Isolation\"";
 
 pub struct NetworkProblem {
     pub detail: String,

@@ -1,4 +1,4 @@
-//! Follows the imports and exports of this site's stores. See decision 0094.
+//! Follows the imports and exports of this site's stores. See `specs/decisions/inputs.md`.
 
 mod assignment;
 

@@ -1,4 +1,4 @@
-//! How long a job waits before it may go to a host (decision 0023).
+//! How long a job waits before it may go to a host (`specs/decisions/placement.md`).
 //!
 //! A job goes to a host once its wait has cost as much as that host would add. This needs no
 //! forecast of when a cheaper site has room, and it costs at most twice as much as the best choice
