@@ -1,5 +1,9 @@
 //! The jobs that keep the submission folder of a batch script in step with the script's copy of it.
-//! They are ordinary jobs without GPUs at the script's home. See `specs/decisions/files.md`.
+//! They are ordinary jobs without GPUs at the script's home, because only a node there has the
+//! folder and the user's rights, and the submitter may be gone.
+//!
+//! The command that ends the script records that its write-back is due, so a new leader proposes it
+//! too. Dependent jobs wait for the write-back's id, which follows from the script's.
 //!
 //! ```text
 //!   dependencies hold ─▶ collect ─▶ script, at any site ─▶ write back ─▶ dependent jobs

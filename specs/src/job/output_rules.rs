@@ -1,5 +1,5 @@
 //! Which files are a job's results, and which of them its next attempt gets.
-//! `specs/decisions/files.md` describes the protocol.
+//! `specs/manual/use/files.md` describes these rules.
 
 use alloc::string::String;
 

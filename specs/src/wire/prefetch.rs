@@ -1,5 +1,14 @@
-//! Messages about the large inputs in the caches of nodes. `specs/decisions/inputs.md`
-//! describes the protocol.
+//! Messages about the large inputs in the caches of nodes. `specs/decisions/inputs.md` has the
+//! reasons.
+//!
+//! ```text
+//!   node ─▶ leader   the keys of its large entries, and the progress of its copies
+//!   leader ─▶ node   the folders to fetch and to keep
+//!   host ─▶ home     the home's keys on nodes with idle granted GPUs
+//!   home ─▶ host     inputs and nodes; the host accepts only the home's folders and granted nodes
+//! ```
+//!
+//! Nodes and hosts report without being asked, so a hit costs no round trip.
 
 use alloc::vec::Vec;
 

@@ -1,5 +1,5 @@
 //! A job that an operator evicts from a node leaves at the deadline, not earlier, and loses no
-//! retry. Source: `specs/decisions/queueing.md`; `kubectl drain`, Nomad's drain deadline.
+//! retry. Source: `specs/manual/use/stopping.md`; `kubectl drain`, Nomad's drain deadline.
 
 use federation_core::{Command, EvictJobs, Job, Node, State, StopReason};
 use specs::unit::Timestamp;

@@ -1,6 +1,6 @@
 //! A recall of an elastic job and a failed network check cost no retry. Source:
-//! `specs/decisions/gangs.md` and `specs/decisions/node-health.md`. A growth is a restart, and has
-//! that property.
+//! `specs/manual/use/training.md` and `specs/decisions/node-health.md`. A growth is a restart, and
+//! has that property.
 
 use federation_core::State;
 use specs::wire::agent::Ending;

@@ -1,6 +1,6 @@
 //! A gang's nodes meet its requirements, at home and at peers: each has the requested attributes
 //! and platform, and they share a rack if required. Source: `specs/decisions/leases.md` and
-//! `specs/decisions/placement.md`. The rule is reimplemented here.
+//! `specs/manual/reference/job-file.md`. The rule is reimplemented here.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,7 @@
 //! account is owed GPUs that the victim's account has borrowed. No job is preempted more often than
 //! the limit, loses a retry, or ends as lost by preemption. A stop frees nothing by itself, and the
 //! nodes that it frees later are held for the preemptor. Source: `specs/decisions/queueing.md`.
-//! A gang that is being repaired may also preempt its equals (`specs/decisions/gangs.md`).
+//! A gang that is being repaired may also preempt its equals (`specs/manual/use/training.md`).
 
 use federation_core::{
     AssignmentPlace, Command, Job, JobPhase, Leader, PREEMPTIONS_MAX, PreemptJobs, SPARED_FOR,

@@ -1,5 +1,5 @@
 //! A restart stops only the attempt that it names, and costs no retry. Source:
-//! `specs/decisions/gangs.md`.
+//! `specs/manual/use/stopping.md`.
 
 use federation_core::{Command, Job, State, job_state};
 use specs::version::ClusterVersion;

@@ -1,5 +1,5 @@
 //! No job starts while the files of a script that it depends on are being written back, and a
-//! dependent script starts only with its collection. Source: `specs/decisions/files.md`.
+//! dependent script starts only with its collection. Source: `specs/src/job/folder_sync.rs`.
 
 use federation_core::{Job, State};
 use specs::job::folder_sync::FolderSync;

@@ -2,10 +2,9 @@
 //!
 //! A job may preempt local preemptible jobs of lower priority. If its account is below its
 //! guarantee, it may also preempt jobs of equal priority whose accounts hold more than their
-//! guarantee (borrowed GPUs, `specs/decisions/queueing.md`). Within its own account and priority,
-//! it may displace jobs with `spec.resume` that have had more service ([`rules::yielding`]). A
-//! displacement does not count as one of the victim's preemptions, so it protects no job from a
-//! higher priority.
+//! guarantee (borrowed GPUs). Within its own account and priority, it may displace jobs with
+//! `spec.resume` that have had more service ([`rules::yielding`]). A displacement does not count as
+//! one of the victim's preemptions, so it protects no job from a higher priority.
 //!
 //! A job without GPUs is preempted only by a job of higher priority that needs its node's network.
 //!

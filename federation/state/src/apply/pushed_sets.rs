@@ -1,5 +1,9 @@
 //! Pushes, changes and removes data sets. `specs/decisions/inputs.md` has the reasons.
 //!
+//! A push has three steps: `data.prepare` protects the incoming folders for a day, the client
+//! writes them to a store, and `data.commit` records the version. Of two concurrent pushes, the
+//! later commit becomes the current version.
+//!
 //! # Invariants
 //! * A folder is deleted with the last version that names it, unless it is an active job's upload.
 //!   No copy outlives the rules of its data set.

@@ -1,5 +1,7 @@
 //! Sends a long log to the stores of the job's home, in segments. The home says where to continue,
 //! so nothing is recorded on the node.
+//!
+//! Logs never enter the outboxes of checkpoints and results.
 
 use std::ops::Range;
 use std::sync::Arc;

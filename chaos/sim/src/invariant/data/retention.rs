@@ -1,5 +1,6 @@
 //! A home keeps the current versions, the inputs of active jobs, and the results that wait for their
-//! export. Only a forced removal or a lost disk takes them. Source: `specs/decisions/inputs.md`.
+//! export. Only a forced removal or a lost disk takes them. Source:
+//! `specs/manual/operate/storage.md`.
 
 use federation_core::{Command, State};
 use specs::job::files::FolderId;
