@@ -1,6 +1,6 @@
-//! Gangs with fixed ports never share a node, and no guest has passed fields. A gang's master decides
-//! its result, unless the site has recorded a worker's failure before. Source:
-//! `specs/decisions/kubernetes.md`.
+//! Gangs with fixed ports never share a node, and no guest has passed fields. Source:
+//! `specs/decisions/kubernetes.md`. A gang's master decides its result, unless the site has
+//! recorded a worker's failure before.
 
 use federation_core::{Lease, State};
 use specs::job::JobSpec;
