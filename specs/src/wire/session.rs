@@ -1,5 +1,5 @@
 //! Sessions: commands and forwarded ports in a running job. `specs/decisions/sessions.md`
-//! describes the protocol.
+//! describes their route, and `fabric_quic::lane::session_stream` their flow control.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,4 +1,7 @@
 //! Reads what a provider states about a person. See `specs/decisions/access.md`.
+//!
+//! The groups of the ID token are never merged with those of UserInfo. An outage of UserInfo would
+//! otherwise lower a user's rights, or stop the sign-ins of sites that do not need it.
 
 use federation_core::{ID_TOKEN_AGE_MAX, State, VerifiedClaims, plan_sign_in, users_of};
 use federation_oidc::id_token::{self, Expected, SigningKeys};

@@ -1,4 +1,8 @@
-//! Removes the records of expired tokens, sessions and invitations (`specs/decisions/access.md`).
+//! Removes the records of expired tokens, sessions and invitations.
+//!
+//! A record can matter after its expiry. A used enrolment token makes the next machine of its name
+//! start at a higher incarnation, so every new machine does that once such a record is gone.
+//! A leader whose date is more than 30 days ahead for over a minute may remove valid tokens.
 
 use alloc::vec::Vec;
 
