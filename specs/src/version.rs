@@ -89,7 +89,8 @@ impl ClusterVersion {
     /// `specs/decisions/files.md`.
     /// Older agents and hosts deliver only the last MiB of a task's output, at its end.
     pub const COPIES: Self = Self(25);
-    /// Separate networks and secrets for jobs: `specs/decisions/isolation.md`.
+    /// Separate networks and secrets for jobs: `specs/decisions/isolation.md` and
+    /// `specs/decisions/secrets.md`.
     /// Older agents separate no networks, so they lend nothing at a site that separates them and
     /// has `--guests isolated`.
     pub const TENANT_SEPARATION: Self = Self(26);
@@ -109,7 +110,7 @@ impl ClusterVersion {
     /// Older agents run no network check, and older hosts run an elastic job only at full size.
     pub const ELASTIC: Self = Self(31);
     /// Rotation of the site key, several identity providers, and rights that end with their groups:
-    /// `specs/decisions/certificates.md`.
+    /// `specs/decisions/certificates.md` and `specs/decisions/access.md`.
     /// Older agents, peers and clients store no hash of the next key, so a rotation cuts them off.
     pub const KEY_ROTATION: Self = Self(32);
     /// Held GPUs, hard budgets, tenant prices, closed months and notifications:
