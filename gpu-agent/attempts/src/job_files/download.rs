@@ -38,6 +38,8 @@ use crate::protocol::{Assignment, SupervisorOrders};
 
 /// How often a download checks whether its attempt has to end.
 const POLL_INTERVAL: Millis = Millis(50);
+/// Copying this many bytes takes about as long as creating a file.
+const BYTES_PER_FILE_COST: u64 = 64 << 10;
 
 pub struct Download {
     context: FileContext,
@@ -421,8 +423,9 @@ impl Staging {
         unpack(&[], directories, &self.directory, top, UnpackMode::Fresh).await?;
         let all = std::mem::take(&mut selection.entries);
         let mut copies = Vec::new();
-        for share in all.chunks(all.len().div_ceil(threads_for(all.len())).max(1)) {
-            copies.push(self.copy_share(share.to_vec(), to.to_vec(), cached.clone()));
+        let threads = threads_for(all.iter().map(copy_cost).sum());
+        for share in divide(all, threads, copy_cost) {
+            copies.push(self.copy_share(share, to.to_vec(), cached.clone()));
         }
         selection.entries = try_join_all(copies).await?.concat();
         Ok(selection)
@@ -451,6 +454,25 @@ impl Staging {
         });
         copied.await
     }
+}
+
+/// In empty files.
+fn copy_cost(selected: &SelectedEntry) -> usize {
+    1 + usize::try_from(selected.entry.bytes / BYTES_PER_FILE_COST).unwrap_or_default()
+}
+
+/// Divides the items into at most `count` consecutive shares of about equal cost. Each item costs at
+/// least 1.
+fn divide<T>(items: Vec<T>, count: usize, cost: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    let share_cost = items.iter().map(&cost).sum::<usize>().div_ceil(count);
+    let mut shares: BTreeMap<usize, Vec<T>> = BTreeMap::new();
+    let mut cost_before = 0;
+    for item in items {
+        let middle = cost_before + cost(&item) / 2;
+        cost_before += cost(&item);
+        shares.entry(middle / share_cost).or_default().push(item);
+    }
+    shares.into_values().collect()
 }
 
 /// None for an attempt that runs as the agent's user.
@@ -504,4 +526,22 @@ fn refusal(what: &str, fault: &Fault) -> Refusal {
         Cause::Store
     };
     Refusal::new(cause, format!("cannot fetch {what}: {}", fault.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::divide;
+
+    #[test]
+    fn copies_are_divided_by_their_cost() {
+        let cases: [(&[usize], &[&[usize]]); 4] = [
+            (&[], &[]),
+            (&[900], &[&[900]]),
+            (&[900, 900, 900, 900, 1, 1], &[&[900, 900], &[900, 900, 1, 1]]),
+            (&[1, 1, 1, 1, 4], &[&[1, 1, 1, 1], &[4]]),
+        ];
+        for (costs, expected) in cases {
+            assert_eq!(divide(costs.to_vec(), 2, |cost| *cost), expected);
+        }
+    }
 }
