@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the main figures of specs/benchmarks.md with one release build. It needs
+# Measures the figures of specs/benchmarks.md with one release build. It needs
 # 10 GiB of memory. A part that lacks root, its peer or its data is skipped.
 #
 #   summary.sh [PART…]      all parts if none is named
@@ -7,7 +7,7 @@
 # SPILLWAY_TRACES names the folder of the Philly trace. SPILLWAY_PROGRAMS names an existing build.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-readonly all=(two-sites large-site growth submissions short-jobs transfer throughput spilling gpu-faults)
+readonly all=(defaults two-sites large-site growth submissions short-jobs transfer throughput spilling gpu-faults)
 readonly bin=${SPILLWAY_PROGRAMS:-${CARGO_TARGET_DIR:-$PWD/target}/release}
 readonly trace=${SPILLWAY_TRACES:-}/philly_full_2vc_jobs.csv.gz
 
@@ -26,11 +26,12 @@ spilling() {
 
 measure() {
     case $1 in
+    defaults) as_root federation/e2e/run "$bin" bench-speed ;;
     two-sites) "$bin/federation" bench --failovers 20 ;;
     large-site) "$bin/federation" bench --nodes 12500 --failovers 10 --skip memory,silence ;;
     growth) "$bin/federation" bench --nodes 1250 --growth 2000000 --skip idle,busy,listings,failover,restart,memory,silence ;;
     submissions) FEDERATION=$bin/federation cargo bench -q -p federation-controller --features etcd --bench against_etcd ;;
-    short-jobs) as_root chaos/compare/short-jobs.sh "$bin" ;;
+    short-jobs) as_root chaos/compare/short-jobs.sh --output --isolated "$bin" ;;
     transfer) as_root federation/e2e/run "$bin" bench-file-transfer ;;
     throughput) as_root federation/e2e/run "$bin" bench-throughput ;;
     spilling) spilling ;;

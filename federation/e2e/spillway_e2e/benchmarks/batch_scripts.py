@@ -1,5 +1,11 @@
 """Runs `job check` on a folder of #SBATCH scripts. Prints how many use only what Spillway supports, and ranks the
 causes for the others. Needs no site, and executes no script.
+
+A script is supported if it gets no error, and no warning about a directive, an `srun` option, a `SLURM_*` variable or
+a Slurm command. `job check` does not see calls in other files, in here-documents or behind a wrapper function.
+
+The collections of specs/benchmarks.md have the first five distinct scripts of each repository, in the order of the
+SHA-256 of their paths. Each mentions gpu, cuda, nccl, nvidia or torchrun, and has no placeholder in a directive.
 """
 
 import argparse

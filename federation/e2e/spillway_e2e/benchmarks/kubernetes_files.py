@@ -1,5 +1,8 @@
 """Runs `job check` on a folder of Kubernetes files, at a site whose engines have default settings. Prints how many are
 accepted, and the obstacles of the others. Runs no workload.
+
+The collection of specs/benchmarks.md has up to four files of each repository, in the order of a hash of their paths.
+Each is of a supported kind, requests NVIDIA GPUs, and is not a Helm or Jinja template.
 """
 
 import argparse

@@ -1,6 +1,9 @@
 """Measures how much of a job's unchanged outputs is sent again, by the bytes on the loopback interface.
 
 Usage, as root, with free space for four times the outputs: run BIN_DIR bench-outputs [--gib N]
+
+On ext4, a restart copies the files on the node. Without free space for twice the outputs, the node drops its cache
+and fetches the rest.
 """
 
 import argparse

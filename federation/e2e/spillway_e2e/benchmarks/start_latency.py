@@ -5,6 +5,9 @@ Usage, as root: run BIN_DIR bench-start-latency [OPTIONS]
 By default all 20 submitters run at once and do not wait. The controller and the agent each have a
 session of their own, as services do. A kernel with autogroups shares the CPUs between sessions.
 Exits with 1 if `pool` starts more than 10 ms behind `agent`, in the median of the rounds.
+
+Isolation delays a burst much more if the daemons and the submitters share one CPU cgroup, or if the jobs differ too
+much to use spare sandboxes.
 """
 
 import argparse
