@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the types of the page's scripts, and lints them, the stylesheet and the scripts of the browser tests.
-# Needs Node.js 20 or later and a package index. Changes nothing in the tree.
+# Needs Node.js 26 or later and a package index. Changes nothing in the tree.
 set -euo pipefail
 cd "$(dirname "$0")"
 tools="$(mktemp -d)"

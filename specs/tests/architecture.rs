@@ -114,6 +114,7 @@ const CRATES: &[Rule] = &[
         kind: Kind::Shell,
     },
     Rule { path: "gpu-agent/emulator", may_use: &[], kind: Kind::Shell },
+    Rule { path: "gpu-agent/cdylib", may_use: &[], kind: Kind::Shell },
     Rule { path: "gpu-agent/xtask", may_use: &[], kind: Kind::Shell },
     Rule {
         // The harness in tests.
@@ -165,6 +166,7 @@ const CRATES: &[Rule] = &[
             "gpu-agent/attempts",
             "gpu-agent/engines",
             "gpu-agent/emulator",
+            "gpu-agent/cdylib",
             // In tests.
             "federation/harness",
             "fabric/quic",

@@ -236,7 +236,7 @@ impl PieceWriter {
 
 fn common_prefix(one: &[u8], other: &[u8]) -> usize {
     const STEP: usize = 64;
-    let chunks = one.chunks_exact(STEP).zip(other.chunks_exact(STEP));
+    let chunks = one.as_chunks::<STEP>().0.iter().zip(other.as_chunks::<STEP>().0);
     let whole = STEP * chunks.take_while(|(one, other)| one == other).count();
     let bytes = one[whole..].iter().zip(&other[whole..]);
     whole + bytes.take_while(|(one, other)| one == other).count()

@@ -137,7 +137,7 @@ impl<'a> Deletions<'a> {
                 outdated.contains(key.as_str())
                     || (is_restored && self.0.contains(&MarkTarget { path: &key, label: "" }))
             });
-            *place = Some(origin).filter(|_| !is_deleted || parents.contains(path));
+            *place = (!is_deleted || parents.contains(path)).then_some(origin);
             if place.is_some() {
                 parents.insert(path::parent(path));
             }

@@ -115,8 +115,8 @@ impl RaftConfig {
     pub(crate) fn openraft(&self) -> Result<Config, ConfigError> {
         let config = Config {
             cluster_name: "spillway".to_owned(),
-            // A leader that lost the unsynced end of its log must not continue in its old term: it
-            // would write different entries under ids that followers already hold.
+            // A restarted leader would campaign at once, even if its log was truncated and it has to
+            // abstain.
             enable_leader_restore: Some(false),
             // A member whose log was truncated at startup has fewer entries than it has
             // acknowledged. It does not vote until it has them again, so the leader only has to

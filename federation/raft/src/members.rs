@@ -178,7 +178,7 @@ fn heard(metrics: &RaftMetrics<Types>, id: u64) -> Option<Millis> {
 /// Learners that have almost all of the log and answer.
 fn close_learners(metrics: &RaftMetrics<Types>) -> BTreeSet<u64> {
     let last = metrics.last_log_index.unwrap_or(0);
-    let close = metrics.membership_config.membership().learner_ids().filter(|id| {
+    let close = metrics.membership_config.membership().non_write_voter_ids().filter(|id| {
         let upto = matched(metrics, *id);
         let answers = heard(metrics, *id).is_some_and(|span| span <= REACHABLE_SPAN);
         answers && upto > 0 && upto + PROMOTE_LAG >= last

@@ -28,7 +28,6 @@ use crate::journal::store::Journals;
 use crate::members::{self, Member};
 use crate::propose::{ProposeError, Proposer, Urgency};
 use crate::state_machine::Raft;
-use crate::transport::append_acks::ReadCounter;
 use crate::transport::member_calls::MemberCalls;
 use crate::transport::serve::{MemberParts, Server};
 use crate::wire::{WireLogId, WireVote, WireVoteRequest};
@@ -56,7 +55,6 @@ pub(crate) struct NodeInner {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) is_stopping: Arc<AtomicBool>,
     pub(crate) calls: MemberCalls,
-    pub(crate) reads: ReadCounter,
     pub(crate) election_timeout: ElectionTimeout,
     pub(crate) changing: tokio::sync::Mutex<members::CaughtUpSince>,
 }
@@ -128,7 +126,7 @@ impl RaftNode {
             Err(RaftError::APIError(
                 InitializeError::NotAllowed(_) | InitializeError::NotInMembers(_),
             )) => Err(FoundError::Founded),
-            Err(RaftError::Fatal(error)) => Err(FoundError::Stopped(error.to_string())),
+            Err(error) => Err(FoundError::Stopped(error.to_string())),
         }
     }
 
@@ -192,7 +190,6 @@ impl RaftNode {
     /// # Errors
     /// See [`ProposeError`]. The call never has an effect.
     pub async fn confirm(&self) -> Result<State, ProposeError> {
-        self.inner.reads.increment();
         let confirmed = Box::pin(self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex));
         let Ok(confirmed) = self.inner.env.timeout(CONFIRM_TIMEOUT, confirmed).await else {
             return Err(ProposeError::NotLeader { leader: None });
@@ -386,8 +383,9 @@ impl RaftNode {
         // The claimed log is longer than any other, so the vote is granted.
         let last = Some(WireLogId { term: term + 1, index: u64::MAX });
         let request = WireVoteRequest { vote, last, is_transfer: true };
+        let own = self.inner.raft.metrics().borrow_watched().vote;
         // The vote waits for the disk, and a stalled disk may be the reason for the transfer.
-        let voted = Box::pin(self.inner.raft.vote(request.into()));
+        let voted = Box::pin(self.inner.raft.vote(request.for_voter(own)));
         match self.inner.env.timeout(self.transfer_timeout(), voted).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::warn!(

@@ -38,7 +38,6 @@ use crate::snapshot::{
     SnapshotContent, SnapshotError, Snapshots, Threads, TransferLimit, UnusableFile,
 };
 use crate::state_machine::{Applied, Outputs, Raft, StateMachine};
-use crate::transport::append_acks::ReadCounter;
 use crate::transport::links::Links;
 use crate::transport::member_calls::MemberCalls;
 use crate::transport::network::Network;
@@ -257,8 +256,7 @@ impl RaftNode {
         let machine = StateMachine::new(snapshots.clone(), newest, config.snapshot_rule(), outputs)
             .guarded_by(gate.clone());
         let links = Links::new(env.clone(), site, pool, config.election_timeout);
-        let reads = ReadCounter::default();
-        let network = Network { links: links.clone(), reads: reads.clone() };
+        let network = Network { links: links.clone() };
         let raft = Box::pin(Raft::build(id.0, settings, network, log.clone(), machine))
             .await
             .map_err(|error| StartError::Rebuild(error.to_string()))?;
@@ -291,7 +289,6 @@ impl RaftNode {
             leadership,
             is_stopping,
             calls: MemberCalls::new(env, links.clone()),
-            reads,
             election_timeout: config.election_timeout,
             changing: tokio::sync::Mutex::default(),
         };

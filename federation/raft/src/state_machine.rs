@@ -34,12 +34,12 @@ use crate::divergence::verify::Windows;
 use crate::journal::store::Journals;
 use crate::snapshot::{Image, Latest, LogGrowth, SnapshotContent, Snapshots, is_full};
 use crate::types::{
-    Answer, CommittedLeaderId, Entry, EntryPayload, LogId, OnFatal, Payload, PayloadError,
-    SnapshotMeta, StoredMembership, Types,
+    Answer, CommittedLeaderId, Entry, EntryPayload, LogId, Membership, OnFatal, Payload,
+    PayloadError, SnapshotMeta, StoredMembership, Types,
 };
 use crate::version_gate::Gate;
 
-pub(crate) type RaftSnapshot = Snapshot<CommittedLeaderId, u64, openraft::BasicNode, Image>;
+pub(crate) type RaftSnapshot = Snapshot<CommittedLeaderId, Membership, Image>;
 
 /// At a large site, an entry of this size concerns hundreds of jobs or nodes. Raft continues on another
 /// thread while it is applied.

@@ -32,7 +32,7 @@ openraft::declare_raft_types!(
 
 pub(crate) type CommittedLeaderId = openraft::alias::CommittedLeaderIdOf<Types>;
 pub(crate) type Entry = openraft::alias::EntryOf<Types>;
-pub(crate) type EntryPayload = openraft::EntryPayload<Payload, u64, BasicNode>;
+pub(crate) type EntryPayload = openraft::alias::EntryPayloadOf<Types>;
 pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, BasicNode>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;

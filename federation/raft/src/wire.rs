@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::impls::BasicNode;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use specs::codec::{Blob, DecodeError};
 use specs::id::JobId;
@@ -333,22 +333,24 @@ impl TryFrom<AppendRequest> for AppendEntriesRequest<Types> {
     }
 }
 
-impl From<StreamAppendResult<Types>> for AppendResponse {
-    fn from(result: StreamAppendResult<Types>) -> Self {
+impl From<AppendResult<Types>> for AppendResponse {
+    fn from(result: AppendResult<Types>) -> Self {
         match result {
             Ok(upto) => Self::Matched(WireMatched { upto: put_id(upto.as_ref()) }),
-            Err(StreamAppendError::Conflict(at)) => Self::Conflict((&at).into()),
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote((&vote).into()),
+            Err(AppendError::Conflict { log_id, hint: _ }) => Self::Conflict((&log_id).into()),
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote((&vote).into()),
         }
     }
 }
 
-impl From<AppendResponse> for StreamAppendResult<Types> {
+impl From<AppendResponse> for AppendResult<Types> {
     fn from(wire: AppendResponse) -> Self {
         match wire {
             AppendResponse::Matched(matched) => Ok(get_id(matched.upto)),
-            AppendResponse::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
-            AppendResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+            AppendResponse::Conflict(at) => {
+                Err(AppendError::Conflict { log_id: at.into(), hint: None })
+            }
+            AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         }
     }
 }
@@ -358,17 +360,21 @@ impl From<&VoteRequest<Types>> for WireVoteRequest {
         Self {
             vote: (&request.vote).into(),
             last: put_id(request.last_log_id.as_ref()),
-            is_transfer: request.leadership_transfer,
+            is_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl From<WireVoteRequest> for VoteRequest<Types> {
-    fn from(wire: WireVoteRequest) -> Self {
-        Self {
-            vote: wire.vote.into(),
-            last_log_id: get_id(wire.last),
-            leadership_transfer: wire.is_transfer,
+impl WireVoteRequest {
+    /// The request as a member with the vote `own` handles it.
+    ///
+    /// A transfer does not name the leader that began it, and so overrides the lease of whichever
+    /// leader the member follows. That is safe, because no read relies on a leader's lease.
+    pub(crate) fn for_voter(self, own: Vote) -> VoteRequest<Types> {
+        VoteRequest {
+            vote: self.vote.into(),
+            last_log_id: get_id(self.last),
+            leadership_transfer_from: self.is_transfer.then_some(own),
         }
     }
 }

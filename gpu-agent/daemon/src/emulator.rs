@@ -10,8 +10,7 @@ use std::path::Path;
 
 use fabric_quic::atomic_file::{self, DEFAULT_MODE, Flush};
 
-static LIBRARY: &[u8] =
-    include_bytes!(concat!(env!("OUT_DIR"), "/../../../deps/libgpu_agent_emulator.so"));
+static LIBRARY: &[u8] = include_bytes!(gpu_agent_cdylib::path!(gpu_agent_emulator));
 /// The file names that programs look for.
 const NAMES: [&str; 2] = ["libcuda.so.1", "libnvidia-ml.so.1"];
 

@@ -2,7 +2,7 @@
 //! there is no GPU to test.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use gpu_agent_emulator::control::{Control, Gpu, VARIABLE};
@@ -19,7 +19,7 @@ struct Node {
 impl Node {
     fn new(gpus: Vec<Gpu>) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let library = gpu_agent_emulator::library().expect("the emulator is built with this test");
+        let library = PathBuf::from(gpu_agent_cdylib::path!(gpu_agent_emulator));
         gpu_agent_emulator::stage(&library, &folder.path().join("lib")).unwrap();
         let text = toml::to_string(&Control { gpus }).unwrap();
         std::fs::write(folder.path().join("control.toml"), text).unwrap();

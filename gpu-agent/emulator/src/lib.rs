@@ -65,12 +65,11 @@ use std::path::{Path, PathBuf};
 const LIBRARY: &str = "libgpu_agent_emulator.so";
 const NAMES: [&str; 3] = ["libcuda.so", "libcuda.so.1", "libnvidia-ml.so.1"];
 
-/// Finds the library beside the running program, or one folder above (as for tests and examples).
+/// Finds the library beside the running program, where `cargo build` puts it.
 #[must_use]
 pub fn library() -> Option<PathBuf> {
-    let program = std::env::current_exe().ok()?;
-    let folders = program.ancestors().skip(1).take(2);
-    folders.map(|folder| folder.join(LIBRARY)).find(|path| path.exists())
+    let library = std::env::current_exe().ok()?.with_file_name(LIBRARY);
+    library.exists().then_some(library)
 }
 
 /// Creates a folder with links to the library under the driver's names.

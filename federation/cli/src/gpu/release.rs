@@ -62,7 +62,7 @@ impl ReleaseArgs {
         let is_held = gpu.withheld.is_some();
         let is_out = is_bad || is_held || gpu.state == Some(GpuState::Suspect);
         // A GPU that is both cordoned and faulty is released only if both reasons match.
-        let reasons = [gpu.withheld.as_ref(), Some(&gpu.why).filter(|_| is_bad || !is_held)];
+        let reasons = [gpu.withheld.as_ref(), (is_bad || !is_held).then_some(&gpu.why)];
         let mut reasons = reasons.into_iter().flatten();
         let is_cause =
             self.cause.as_ref().is_none_or(|it| reasons.all(|reason| contains_cause(reason, it)));

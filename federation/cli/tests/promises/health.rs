@@ -3,13 +3,13 @@
 
 use std::fs;
 use std::io::Write;
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::promises::harness::cluster::{FEDERATION, PATIENCE, Site, SitePlan, World};
+use crate::promises::harness::cluster::{PATIENCE, Site, SitePlan, World};
 use crate::promises::harness::process::{Daemon, await_some, await_that};
 use crate::promises::harness::prometheus::{Prometheus, Sample};
 use crate::promises::harness::work::{FOR_EVER, Work};
@@ -30,13 +30,9 @@ fn control(faults: [&str; 2]) -> String {
 
 /// Puts the emulator into the folder `lib`, under the names of the driver's libraries.
 pub(crate) fn install_emulator(world: &World) {
-    // A test build also writes it there. Only `cargo build` copies it next to the executables.
-    let library = Path::new(FEDERATION).with_file_name("deps/libgpu_agent_emulator.so");
-    assert!(library.is_file(), "{} is not built", library.display());
-    fs::create_dir(world.path("lib")).unwrap();
-    for name in ["libcuda.so.1", "libcuda.so", "libnvidia-ml.so.1"] {
-        symlink(&library, world.path("lib").join(name)).unwrap();
-    }
+    let written =
+        Command::new(&world.agent).arg("emulator").arg(world.path("lib")).output().unwrap();
+    assert!(written.status.success(), "{written:?}");
 }
 
 /// Enrols a node and starts its agent on emulated GPUs: two, or those of the given control file.

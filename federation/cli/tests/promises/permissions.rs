@@ -279,7 +279,7 @@ fn allowed_roles_succeed_and_others_are_refused_the_method_of_their_command() {
             if !is_expected {
                 faults.push(format!("{} runs `{line}`: {result:?}", user.context));
             }
-            prepared = Some(line).filter(|_| !is_allowed);
+            prepared = (!is_allowed).then_some(line);
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));

@@ -108,7 +108,7 @@ pub fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
 pub fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     if !matches!(view.result_state, ResultState::Absent | ResultState::Expected) {
-        let last = Some(size(&view.results)).filter(|_| !view.results.is_empty());
+        let last = (!view.results.is_empty()).then(|| size(&view.results));
         let earlier =
             view.earlier.iter().map(|it| format!("of earlier attempts {}", size(&it.parts)));
         let sizes = Vec::from_iter(last.into_iter().chain(earlier)).join("; ");

@@ -40,6 +40,5 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 
 /// Where cargo builds: on a disk, as a temporary directory may not be.
 pub(crate) fn target_directory() -> PathBuf {
-    let own = std::env::current_exe().unwrap();
-    own.ancestors().nth(2).map(Path::to_path_buf).unwrap()
+    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("release")
 }

@@ -108,8 +108,8 @@ fn a_change_of_any_byte_names_its_entry() {
             let mut bytes = intact.clone();
             bytes[at] ^= 0x10;
             fs::write(first_file(&store), bytes).unwrap();
-            let found: Vec<_> = defects(&store).iter().map(|it| it.first..=it.last).collect();
-            assert_eq!(found, [number..=number], "byte {at}");
+            let found: Vec<_> = defects(&store).iter().map(|it| (it.first, it.last)).collect();
+            assert_eq!(found, [(number, number)], "byte {at}");
         }
         offset += frame.bytes.len();
     }

@@ -76,7 +76,7 @@ fn never_ran_twice(witness: &str) -> Check {
             break;
         }
         attempts += usize::from(record.event == "start");
-        running = Some(record.epoch).filter(|_| record.event != "end");
+        running = (record.event != "end").then_some(record.epoch);
     }
     let good = format!("{attempts} attempts; each ended before the next started");
     check("the training never ran twice at once", &faults, good)

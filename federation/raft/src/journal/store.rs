@@ -345,7 +345,7 @@ impl SegmentFiles {
                 self.index.skip_to(last.saturating_sub(1));
                 self.index.stored = self.index.stored.max(last);
             }
-            self.current = Some(first).filter(|_| last == self.index.stored);
+            self.current = (last == self.index.stored).then_some(first);
             if last >= self.saved.stored && frames.offset() < bytes.len() {
                 let file = OpenOptions::new().write(true).open(segment::path(dir, first))?;
                 file.set_len(frames.offset() as u64)?;

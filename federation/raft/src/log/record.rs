@@ -148,7 +148,7 @@ mod tests {
     use crate::types::{CommittedLeaderId, LogId, Membership};
     use crate::wire::put_entries;
 
-    fn entry(term: u64, index: u64, payload: EntryPayload<Payload, u64, BasicNode>) -> Entry {
+    fn entry(term: u64, index: u64, payload: EntryPayload<Payload, Membership>) -> Entry {
         Entry { log_id: LogId::new(CommittedLeaderId::new(term), index), payload }
     }
 

@@ -285,8 +285,8 @@ impl SnapshotReader {
         if crc32c::crc32c(&end) != index_crc {
             return Err(SnapshotError::Damaged("index"));
         }
-        let entries: Vec<TableEntry> =
-            end.chunks_exact(ENTRY_BYTES).map(TableEntry::read).collect();
+        let (table, _) = end.as_chunks::<ENTRY_BYTES>();
+        let entries: Vec<TableEntry> = table.iter().map(|entry| TableEntry::read(entry)).collect();
         let offsets = entries.iter().map(|entry| entry.offset).chain([index_at]);
         let begins = entries.first().map_or(index_at, |entry| entry.offset);
         if begins != header.len() as u64 || !offsets.is_sorted_by(|a, b| a < b) {

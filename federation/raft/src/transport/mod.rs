@@ -1,6 +1,5 @@
 //! The calls and lanes between members.
 
-pub(crate) mod append_acks;
 pub(crate) mod commit_notices;
 pub(crate) mod links;
 pub(crate) mod member_calls;

@@ -12,7 +12,6 @@
 //! answer.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,17 +25,15 @@ use openraft::BasicNode;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use parking_lot::Mutex;
 use specs::codec::{Blob, Message};
 use specs::unit::Millis;
 use specs::wire::method::Method;
 
 use crate::snapshot::{Image, read_piece};
 use crate::state_machine::RaftSnapshot;
-use crate::transport::append_acks::{Ack, AppendAcks, ReadCounter};
 use crate::transport::commit_notices;
 use crate::transport::links::Links;
 use crate::types::{EntryPayload, Types, Vote};
@@ -60,18 +57,16 @@ const INSTALL_TIMEOUT: Millis = Millis(300_000);
 const REWINDS_MAX: u32 = 4;
 
 type Error = RPCError<Types>;
-type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, Error>>;
+type AppendResults<'s> = BoxStream<'s, Result<AppendResult<Types>, Error>>;
 
 /// Creates the clients for the other members.
 pub(crate) struct Network {
     pub(crate) links: Links,
-    pub(crate) reads: ReadCounter,
 }
 
 /// The client for one member, over connections of one class.
 pub(crate) struct Peer {
     links: Links,
-    reads: ReadCounter,
     id: u64,
     class: &'static str,
     /// Reused between sessions; `None` while a session uses it.
@@ -81,7 +76,7 @@ pub(crate) struct Peer {
 impl Network {
     fn peer(&self, id: u64, node: &BasicNode, class: &'static str) -> Peer {
         self.links.learn(id, &node.addr);
-        Peer { links: self.links.clone(), reads: self.reads.clone(), id, class, lane: None }
+        Peer { links: self.links.clone(), id, class, lane: None }
     }
 }
 
@@ -216,13 +211,11 @@ struct Session<'s, S> {
     /// None once it has ended.
     requests: Option<S>,
     in_flight: usize,
-    /// Shared with `requests`, which records each request before commit notices are merged.
-    acks: Arc<Mutex<AppendAcks>>,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
     /// The next answer; none when all requests are answered.
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<Types>, Error>> {
+    async fn next(&mut self) -> Option<Result<AppendResult<Types>, Error>> {
         let answer = self.exchange().await;
         match &answer {
             Some(Ok(Ok(_))) => self.peer.links.heard(self.peer.id),
@@ -238,7 +231,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
         answer
     }
 
-    async fn exchange(&mut self) -> Option<Result<StreamAppendResult<Types>, Error>> {
+    async fn exchange(&mut self) -> Option<Result<AppendResult<Types>, Error>> {
         let env = self.peer.links.env().clone();
         let (sender, receiver) = self.lane.as_mut()?;
         loop {
@@ -253,10 +246,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
                     if answer.is_ok() {
                         self.in_flight = self.in_flight.saturating_sub(1);
                     }
-                    let Ok(Ok(matching)) = answer else { return Some(answer) };
-                    if let Some(Ack(matching)) = self.acks.lock().handle(Ack(matching)) {
-                        return Some(Ok(Ok(matching)));
-                    }
+                    return Some(answer);
                 }
                 request = next_of(&mut self.requests), if may_send && self.requests.is_some() => {
                     let Some(request) = request else {
@@ -264,7 +254,6 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
                         continue;
                     };
                     let frame = frame_of(&request);
-                    self.acks.lock().record_sent();
                     match env.timeout(ACK_TIMEOUT, sender.send(frame)).await {
                         Ok(Ok(())) => self.in_flight += 1,
                         Ok(Err(error)) => return Some(Err(unreachable(&error))),
@@ -306,7 +295,7 @@ async fn next_of<S: Stream + Unpin>(stream: &mut Option<S>) -> Option<S::Item> {
     }
 }
 
-fn parse_answer(frame: Option<Bytes>) -> Result<StreamAppendResult<Types>, Error> {
+fn parse_answer(frame: Option<Bytes>) -> Result<AppendResult<Types>, Error> {
     let frame = frame.ok_or_else(|| unreachable(&"the lane for entries was closed"))?;
     let answer = AppendResponse::decode(&frame).map_err(|error| unreachable(&error))?;
     Ok(answer.into())
@@ -319,7 +308,7 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, Error> {
+    ) -> Result<AppendResult<Types>, Error> {
         let env = self.links.env().clone();
         let once = async {
             let mut answers =
@@ -328,29 +317,25 @@ impl RaftNetworkV2<Types> for Peer {
             answer.unwrap_or_else(|| Err(unreachable(&"the append was not answered")))
         };
         let answer = env.timeout(millis(option.hard_ttl()), once).await;
-        answer.map_err(|elapsed| unreachable(&elapsed))?.map(AppendEntriesResponse::from)
+        answer.map_err(|elapsed| unreachable(&elapsed))?
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
-        requests: S,
+        mut requests: S,
         _option: RPCOption,
     ) -> BoxFuture<'s, Result<AppendResults<'s>, Error>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + openraft::OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            let acks = Arc::new(Mutex::new(AppendAcks::new(self.reads.clone())));
-            let recorder = acks.clone();
-            let mut requests =
-                requests.inspect(move |request| recorder.lock().record_created(request));
             // openraft holds back the first request while a member is unreachable. Dialing before
             // it arrives would retry in a busy loop.
             let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
             let lane = Some(self.open_lane().await?);
             let rest = commit_notices::merge(self.links.env().clone(), requests).boxed();
             let requests = Some(stream::iter([first]).chain(rest));
-            let session = Session { peer: self, lane, requests, in_flight: 0, acks };
+            let session = Session { peer: self, lane, requests, in_flight: 0 };
             let answers = stream::unfold(session, |mut session| async {
                 session.next().await.map(|answer| (answer, session))
             });

@@ -87,14 +87,16 @@ impl Server {
             if !self.own.abstention.allows(get_id(request.last)) {
                 return Ok(self.no_vote().encode().into());
             }
-            let response = raft.vote(request.into()).await.map_err(|e| stopped(&e))?;
+            let response =
+                raft.vote(request.for_voter(self.own_vote())).await.map_err(|e| stopped(&e))?;
             WireVoteResponse::from(&response).encode()
         } else if method == Method::RaftPreVote {
             let request = parse::<WireVoteRequest>(body)?;
             if !self.own.abstention.allows(get_id(request.last)) {
                 return Ok(self.no_vote().encode().into());
             }
-            let response = raft.pre_vote(request.into()).await.map_err(|e| stopped(&e))?;
+            let response =
+                raft.pre_vote(request.for_voter(self.own_vote())).await.map_err(|e| stopped(&e))?;
             WireVoteResponse::from(&response).encode()
         } else if method == Method::RaftTransfer {
             let request = parse::<WireTransferRequest>(body)?;
@@ -121,9 +123,13 @@ impl Server {
         Ok(answer.into())
     }
 
+    fn own_vote(&self) -> Vote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
     /// The answer of a member that abstains to a candidate.
     fn no_vote(&self) -> WireVoteResponse {
-        let vote = self.raft.metrics().borrow_watched().vote;
+        let vote = self.own_vote();
         let last = put_id(self.own.log.last().as_ref());
         WireVoteResponse { vote: (&vote).into(), is_granted: false, last }
     }

@@ -3,7 +3,7 @@
 
 /// The header is searched for in this many lines.
 const LINES_MAX: usize = 20;
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ColumnLayout {

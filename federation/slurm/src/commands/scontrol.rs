@@ -133,9 +133,10 @@ impl<'a> ControlRequest<'a> {
     }
 
     fn read_update(words: &[&'a str]) -> Result<Self, String> {
-        let jobs = words.chunks_exact(2).find(|pair| abbreviates(pair[0], "jobid"));
-        let limit = words
-            .chunks_exact(2)
+        let (pairs, _) = words.as_chunks::<2>();
+        let jobs = pairs.iter().find(|pair| abbreviates(pair[0], "jobid"));
+        let limit = pairs
+            .iter()
             .find(|pair| abbreviates(pair[0].trim_end_matches(['+', '-']), "timelimit"));
         let (Some([_, jobs]), Some([key, limit]), 4) = (jobs, limit, words.len()) else {
             return Err("only `update JobId=JOB_ID TimeLimit=TIME` is supported; \

@@ -153,7 +153,9 @@ pub(crate) async fn read_refusals(client: &mut Client) -> ApiResult<Vec<RefusedS
         let page = client.call(rpc::AuditList, &query).await?;
         for refusal in page.entries.iter().filter_map(|entry| refusal_of(entry, &settings)) {
             let is_new = refusals.iter().all(|it| it.identity() != refusal.identity());
-            refusals.extend(Some(refusal).filter(|_| is_new && refusals.len() < REFUSALS_MAX));
+            if is_new && refusals.len() < REFUSALS_MAX {
+                refusals.push(refusal);
+            }
         }
         if page.next == 0 {
             break;

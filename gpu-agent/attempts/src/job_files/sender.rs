@@ -81,7 +81,7 @@ impl Sender {
             match sent {
                 Err(fault) if !is_refusal(&fault) => {
                     // The files are read again if they may have changed.
-                    last = Some(packed).filter(|_| fault.code != FaultCode::Internal);
+                    last = (fault.code != FaultCode::Internal).then_some(packed);
                     last_save_failures += u32::from(self.outbox.record().is_ended_notebook());
                     if last_save_failures >= OVERFILL_FAILURES_MAX
                         && self.outbox.free_overfilled_disk(&fault).await

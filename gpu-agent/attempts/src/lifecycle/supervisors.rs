@@ -441,7 +441,7 @@ impl Supervisors {
         let mut kills = 0;
         loop {
             // Once the supervisor is reaped, its pid may be reused.
-            let root = Some(process.pid()).filter(|_| !process.has_ended());
+            let root = (!process.has_ended()).then(|| process.pid());
             let victims = self.remaining_processes(&marks, root);
             for victim in &victims {
                 process_table::signal(victim, Signal::KILL);

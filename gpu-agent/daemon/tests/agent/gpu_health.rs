@@ -49,7 +49,7 @@ impl Node {
         let controller = Controller::start();
         let (guard, directory) = directory();
         controller.state().prove = true;
-        let library = gpu_agent_emulator::library().expect("the emulator is built with this test");
+        let library = PathBuf::from(gpu_agent_cdylib::path!(gpu_agent_emulator));
         gpu_agent_emulator::stage(&library, &directory.join("lib")).unwrap();
         change(&directory.join("lib"));
         plant(&directory, gpus);

@@ -109,7 +109,7 @@ async fn live(controller: &Controller) -> (ObservedLifecycle, usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn hollow_agent_reports_like_a_real_one() {
     let (_guard, directory) = directory();
-    let library = gpu_agent_emulator::library().expect("the emulator is built with this test");
+    let library = PathBuf::from(gpu_agent_cdylib::path!(gpu_agent_emulator));
     gpu_agent_emulator::stage(&library, &directory.join("lib")).unwrap();
     let gpus = vec![Gpu { memory_kib: 512, sms: 4, ..Gpu::default() }];
     fs::write(directory.join("gpus.toml"), toml::to_string(&Control { gpus }).unwrap()).unwrap();

@@ -276,7 +276,7 @@ impl Warp {
                     let mut words = [0_u32; 8];
                     let words = &mut words[..into.len() * 2];
                     with.read(*space, address, words)?;
-                    for (reg, pair) in into.iter().zip(words.chunks_exact(2)) {
+                    for (reg, pair) in into.iter().zip(words.as_chunks::<2>().0) {
                         let value = u64::from(pair[1]) << 32 | u64::from(pair[0]);
                         self.registers.long_mut(*reg)[lane] = value;
                     }
@@ -287,7 +287,7 @@ impl Warp {
                 for lane in lanes(mask) {
                     let address = addresses[lane].wrapping_add_signed(*offset);
                     let mut words = [0_u32; 8];
-                    for (pair, reg) in words.chunks_exact_mut(2).zip(from) {
+                    for (pair, reg) in words.as_chunks_mut::<2>().0.iter_mut().zip(from) {
                         pair.copy_from_slice(&halves(self.registers.long(*reg)[lane]));
                     }
                     with.write(*space, address, &words[..from.len() * 2])?;

@@ -7,17 +7,19 @@ use std::os::unix::fs::{FileExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use chaos_scenario::fault::DiskTrouble;
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner,
+    Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr,
     WriteFlags,
 };
 use parking_lot::Mutex;
-use rustix::fs::{CWD, FallocateFlags, FileType as NodeType, Mode, fallocate, mknodat, statvfs};
+use rustix::fs::{
+    CWD, FallocateFlags, FileType as NodeType, Mode as NodeMode, fallocate, mknodat, statvfs,
+};
 
 use super::files::{DiskFiles, ROOT};
 
@@ -33,6 +35,22 @@ fn attributes(metadata: &fs::Metadata, inode: Option<u64>) -> io::Result<FileAtt
         all.ino = INodeNo(inode);
     }
     Ok(all)
+}
+
+fn permissions(mode: Mode) -> Permissions {
+    Permissions::from_mode(mode.bits().into())
+}
+
+fn node_type(kind: FileType) -> NodeType {
+    match kind {
+        FileType::NamedPipe => NodeType::Fifo,
+        FileType::CharDevice => NodeType::CharacterDevice,
+        FileType::BlockDevice => NodeType::BlockDevice,
+        FileType::Directory => NodeType::Directory,
+        FileType::RegularFile => NodeType::RegularFile,
+        FileType::Symlink => NodeType::Symlink,
+        FileType::Socket => NodeType::Socket,
+    }
 }
 
 fn answer_entry(reply: ReplyEntry, found: io::Result<fs::Metadata>) {
@@ -63,20 +81,14 @@ impl DiskMount {
         files.added(folder.0, name)
     }
 
-    fn set_attributes(
-        &self,
-        inode: u64,
-        size: Option<u64>,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-    ) -> io::Result<FileAttr> {
+    fn set_attributes(&self, inode: u64, changes: &SetAttr) -> io::Result<FileAttr> {
+        let SetAttr { size, mode, uid, gid, .. } = *changes;
         let mut files = self.0.lock();
         if let Some(size) = size {
             files.resize(inode, size)?;
         }
         if let Some(mode) = mode {
-            fs::set_permissions(files.path(inode)?, Permissions::from_mode(mode & 0o7777))?;
+            fs::set_permissions(files.path(inode)?, permissions(mode))?;
         }
         if uid.is_some() || gid.is_some() {
             chown(files.path(inode)?, uid, gid)?;
@@ -135,22 +147,12 @@ impl Filesystem for DiskMount {
         &self,
         _: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
-        match self.set_attributes(inode.0, size, mode, uid, gid) {
+        match self.set_attributes(inode.0, &changes) {
             Ok(all) => reply.attr(&NO_TIME, &all),
             Err(why) => reply.error(why.into()),
         }
@@ -168,14 +170,16 @@ impl Filesystem for DiskMount {
         _: &Request,
         folder: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        kind: FileType,
+        mode: Mode,
+        _: Mode,
         _: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let kind = NodeType::from_raw_mode(mode);
-        let mode = Mode::from_raw_mode(mode);
+        let kind = node_type(kind);
+        let mode = NodeMode::from_raw_mode(mode.bits().into());
         let made = self.make(folder, name, |path| Ok(mknodat(CWD, path, kind, mode, 0)?));
         answer_entry(reply, made);
     }
@@ -185,14 +189,15 @@ impl Filesystem for DiskMount {
         _: &Request,
         folder: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        mode: Mode,
+        _: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let made = self.make(folder, name, |path| {
             fs::create_dir(path)?;
-            fs::set_permissions(path, Permissions::from_mode(mode & 0o7777))
+            fs::set_permissions(path, permissions(mode))
         });
         answer_entry(reply, made);
     }
@@ -219,6 +224,7 @@ impl Filesystem for DiskMount {
         name: &OsStr,
         target: &Path,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         answer_entry(reply, self.make(folder, name, |path| symlink(target, path)));
@@ -259,16 +265,17 @@ impl Filesystem for DiskMount {
         _: &Request,
         folder: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
-        _: i32,
+        mode: Mode,
+        _: Mode,
+        _: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let made = self.make(folder, name, |path| {
             fs::File::create_new(path)?;
-            fs::set_permissions(path, Permissions::from_mode(mode & 0o7777))
+            fs::set_permissions(path, permissions(mode))
         });
         let opened = made.and_then(|made| {
             let all = attributes(&made, None)?;
@@ -377,11 +384,11 @@ impl Filesystem for DiskMount {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let files = self.0.lock();
-        let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        let flags = FallocateFlags::from_bits_retain(mode.bits().cast_unsigned());
         let done = files
             .check_space()
             .and_then(|()| files.file(handle.0))

@@ -65,7 +65,7 @@ fn request(
     job: &JobSpec,
     deferred: DeferredAmounts,
 ) -> RequestSpec {
-    let deferred = Some(deferred).filter(|_| state.version >= ClusterVersion::SLURM_COMMANDS);
+    let deferred = (state.version >= ClusterVersion::SLURM_COMMANDS).then_some(deferred);
     let is_current = state.version >= ClusterVersion::SHARED_ENGINES;
     RequestSpec {
         engine: engine.node.id.clone(),

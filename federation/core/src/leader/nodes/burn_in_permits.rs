@@ -128,7 +128,7 @@ impl PendingBurnIns {
         }
         self.unfetched.retain(|_, at| now.since(*at) < UNFETCHED_SPAN);
         let most = if has_arrivals { UNFETCHED_AMONG_ARRIVALS_MAX } else { UNFETCHED_MAX };
-        let only = Some(&returned).filter(|_| !is_check_due);
+        let only = (!is_check_due).then_some(&returned);
         let room = most
             .saturating_sub(self.unfetched.len())
             .min(RECENT_MAX.saturating_sub(self.recent.len()));

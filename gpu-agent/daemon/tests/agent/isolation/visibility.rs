@@ -1,6 +1,7 @@
 //! What an isolated task can see and reach.
 
 use std::fs;
+use std::path::PathBuf;
 
 use gpu_agent_emulator::control::{Control, Gpu, VARIABLE};
 use specs::codec::Blob;
@@ -150,7 +151,7 @@ async fn bound_tasks_count_their_share_among_the_gpus_of_the_job() {
 #[tokio::test(flavor = "multi_thread")]
 async fn device_files_follow_the_minor_number_and_the_bus_and_not_the_index() {
     let (_guard, driver) = directory();
-    let library = gpu_agent_emulator::library().unwrap();
+    let library = PathBuf::from(gpu_agent_cdylib::path!(gpu_agent_emulator));
     gpu_agent_emulator::stage(&library, &driver).unwrap();
     let gpus = [3, 0].map(|minor| Gpu { minor: Some(minor), memory_kib: 512, ..Gpu::default() });
     let control = toml::to_string(&Control { gpus: gpus.into() }).unwrap();

@@ -68,10 +68,8 @@ impl CapacityIndex {
     pub fn shortage(&self, ask: &Ask) -> Option<Shortage> {
         let mut nearest = Shortage::NoNode { of_class: 0 };
         for class in self.asked(ask) {
-            match self.never(class, ask).or_else(|| self.at_present(class, ask)) {
-                Some(shortage) => nearest = nearest.max(shortage),
-                None => return None,
-            }
+            let shortage = self.never(class, ask).or_else(|| self.at_present(class, ask))?;
+            nearest = nearest.max(shortage);
         }
         Some(nearest)
     }
