@@ -455,7 +455,8 @@ mod tests {
 
     /// A chain of a leaf of `leaf_site` under an authority of `authority_site`.
     fn chain(authority_site: &str, leaf_site: &str) -> [CertificateDer<'static>; 2] {
-        let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        let [ca_key, key] =
+            [(); 2].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let site = SiteId::new(authority_site).unwrap();
         let name = |uri: &str| vec![SanType::URI(uri.try_into().unwrap())];
         let mut ca = CertificateParams::default();

@@ -35,7 +35,7 @@ impl Clone for Forged {
 
 impl ForgedAuthority {
     pub(crate) fn new(name: &str) -> Self {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![uri(name)];
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -46,7 +46,7 @@ impl ForgedAuthority {
 
     /// A leaf with these URI names, changed as the test likes.
     pub(crate) fn leaf(&self, names: &[&str], edit: impl FnOnce(&mut CertificateParams)) -> Forged {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::default();
         params.subject_alt_names = names.iter().map(|name| uri(name)).collect();
         params.is_ca = IsCa::ExplicitNoCa;

@@ -199,7 +199,9 @@ impl ProviderState {
 }
 
 fn new_key() -> EncodingKey {
-    EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der())
+    EncodingKey::from_ec_der(
+        &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_der(),
+    )
 }
 
 fn sign(claims: &Value, key: &EncodingKey) -> String {
