@@ -16,10 +16,11 @@ use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{AcceptPeerCountry, Empty, ListedSites, SiteView, SiteViews};
 use specs::wire::join::ListedSite;
-use specs::wire::method::rpc;
+use specs::wire::method::{Method, rpc};
 
 use super::members_file::{self, entry_text, key_text};
 use super::{country, own_view, peering_terms};
+use crate::access::refusal::name_method;
 use crate::site_file::source::SourceFile;
 
 /// How often the command checks the leader's first round of dials.
@@ -60,7 +61,8 @@ pub(super) async fn join(
     let source = SourceFile::read(path, members_file::KIND)?;
     let all = members_file::listed_sites(source.parse()?).map_err(|error| source.locate(error))?;
     let mut client = app.consistent_client()?;
-    client.require_version(ClusterVersion::V35, "a members file").await?;
+    let version = client.require_version(ClusterVersion::V35, "a members file").await;
+    version.map_err(|it| name_method(it.into(), Method::SiteJoinListed))?;
     let before = client.call(rpc::SiteList, &Empty {}).await?;
     let own = own_view(&before)?;
     members_file::check_own(&all, own).map_err(|error| source.locate(error))?;
