@@ -96,6 +96,22 @@ spills[].attempts number
 spills[].gpu_hours number
 spills[].home string
 spills[].host string
+wait.goodput.failures number
+wait.goodput.kept number
+wait.goodput.preempted number
+wait.goodput.recovery number
+wait.goodput.saving number
+wait.goodput.shrunk number
+wait.goodput.start_up number
+wait.goodput.unsaved number
+wait.gpu_hours number
+wait.gpu_hours_done number
+wait.jobs number
+wait.max_s number
+wait.mean_s number
+wait.of string
+wait.p50_s number
+wait.p95_s number
 ";
 
 fn sample(name: &str) -> PathBuf {

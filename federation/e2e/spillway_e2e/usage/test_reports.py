@@ -82,7 +82,8 @@ class Reports(UsageTest):
             self.assertEqual(home.call("usage", "verify", "-", stdin=forgery).returncode, 1, forgery)
         home.run("site", "leave", "giga")
         home.wait_until("the peering has ended", lambda: len(home.items("site", "ls")) == 1)
-        self.assertEqual(self.statement(home, host), text)
+        # The departure closes the month, which changes the first and the last line.
+        self.assertEqual(self.statement(home, host).splitlines(keepends=True)[1 : len(lines) - 1], lines[1:-1])
 
     def test_spent_budget_holds_an_array_at_both_sites(self) -> None:
         home = self.found("berlin")
