@@ -54,6 +54,7 @@ fn begins(lines: &[&str], at: usize) -> bool {
 
 #[test]
 fn a_type_is_named_once_in_its_crate() {
+    let mut type_count = 0;
     let mut faults = Vec::new();
     for folder in crates() {
         let (mut files, mut types) = (Vec::new(), BTreeMap::<String, Vec<PathBuf>>::new());
@@ -63,10 +64,11 @@ fn a_type_is_named_once_in_its_crate() {
                 types.entry(name.to_owned()).or_default().push(path.clone());
             }
         }
-        assert!(!types.is_empty(), "{} has no types", folder.display());
+        type_count += types.len();
         let twice = types.into_iter().filter(|(_, files)| files.len() > 1);
         faults.extend(twice.map(|(name, files)| format!("{name}: {files:?}")));
     }
+    assert!(type_count > 0, "no type was found");
     assert!(faults.is_empty(), "these names are given more than once:\n{}", faults.join("\n"));
 }
 

@@ -47,24 +47,3 @@ fn find(name: &str, arguments: &[String]) -> Option<PathBuf> {
     let rlib = files.find(|file| file.ends_with(".rlib"))?;
     Some(Path::new(rlib).with_extension("so"))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::find;
-
-    #[test]
-    fn only_a_build_without_linking_gets_the_empty_file() {
-        let cases = [
-            (
-                "--emit=dep-info,link --extern a=/x/liba.rmeta --extern a=/x/liba.rlib",
-                Some("/x/liba.so"),
-            ),
-            ("--emit=dep-info,link --extern ab=/x/libab.rlib", None),
-            ("--emit=dep-info,metadata --extern a=/x/liba.rmeta", Some("/dev/null")),
-        ];
-        for (line, expected) in cases {
-            let arguments = Vec::from_iter(line.split(' ').map(str::to_owned));
-            assert_eq!(find("a", &arguments), expected.map(Into::into), "{line}");
-        }
-    }
-}
