@@ -34,7 +34,8 @@ ip link set lo up
 ip address add 10.255.255.1/32 dev lo
 work=$(mktemp -d)
 chmod 755 "$work" # the database has a user of its own
-trap 'rm -rf "$work"' EXIT
+# A daemon that still writes would make the removal fail.
+trap '{ jobs -p | xargs -r kill -KILL || true; wait; } 2>/dev/null; rm -rf "$work"' EXIT
 export PATH=$PATH:/usr/sbin:/sbin HOME=$work XDG_CONFIG_HOME=$work/config SPILLWAY_CONFIG_DIR=$work/config
 
 rate() { # name, nanoseconds since 1970
