@@ -373,11 +373,10 @@ impl RaftNode {
         known.leader.as_ref().map(|(id, _)| *id)
     }
 
-    /// Steps down after a failed transfer. openraft never cancels a transfer: the leader then
-    /// neither proposes nor sends heartbeats, and this is permanent if no other member is fit to
-    /// lead. So this member votes for `to` in the next term, although `to` does not campaign. That
-    /// is as safe as an election whose messages are lost. In the term after that, the group elects
-    /// a fit member.
+    /// Steps down after a failed transfer. During a transfer, the leader neither proposes nor sends
+    /// heartbeats. To end that, this member votes for `to` in the next term, although `to` does not
+    /// campaign. That is as safe as an election whose messages are lost. In the term after that, the
+    /// group elects a fit member.
     async fn resign(&self, term: u64, to: ControllerId) {
         let vote = WireVote { term: term + 1, member: to.0, committed: false };
         // The claimed log is longer than any other, so the vote is granted.
