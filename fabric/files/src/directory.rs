@@ -29,6 +29,8 @@ const THREADS_MAX: usize = 4;
 /// Limits the threads that work on blocks, because each keeps a heap of its own.
 static POOLED_THREADS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(processors().clamp(3, 16)));
+/// Limits the threads that wait for syncs. With fewer, the disk's latency limits small blocks.
+static SYNCING_THREADS: Semaphore = Semaphore::const_new(16);
 
 /// Gives the calling thread the rights of a user until the result is dropped.
 pub type Rights = Arc<dyn Fn() -> io::Result<Box<dyn Any>> + Send + Sync>;
@@ -387,11 +389,28 @@ pub async fn run_blocking<T: Send + 'static>(
 ///
 /// # Errors
 /// That of `work`, or the process is exiting.
-#[expect(clippy::disallowed_methods, reason = "files are never on a simulated disk")]
 pub async fn run_pooled<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, Fault> {
-    let _permit = POOLED_THREADS.acquire().await;
+    run_limited(&POOLED_THREADS, work).await
+}
+
+/// As [`run_pooled`], for work that syncs its block. A slow disk then delays no other work.
+///
+/// # Errors
+/// As [`run_pooled`].
+pub async fn run_syncing<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+) -> Result<T, Fault> {
+    run_limited(&SYNCING_THREADS, work).await
+}
+
+#[expect(clippy::disallowed_methods, reason = "files are never on a simulated disk")]
+async fn run_limited<T: Send + 'static>(
+    threads: &Semaphore,
+    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+) -> Result<T, Fault> {
+    let _permit = threads.acquire().await;
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| Fault::new(FaultCode::Busy, format!("the work was cancelled: {error}")))?
 }

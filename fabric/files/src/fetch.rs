@@ -29,7 +29,7 @@ use crate::directory::{run_blocking, run_pooled};
 use crate::manifest::{Entry, Manifest, read_listing};
 use crate::protocol::window::Window;
 use crate::protocol::{
-    BlockRequest, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
+    BlockGet, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
 };
 use crate::send::Delivery;
 
@@ -219,15 +219,28 @@ impl RemoteFolder {
                 return Ok(content);
             }
         }
-        let request = BlockRequest { session: session.id, position }.encode();
-        match get_block(&session.connection, request).await {
-            Ok(encoded) => run_pooled(move || block.decode_shared(&encoded)).await,
-            Err(error) => {
-                self.session.lock().await.take_if(|current| current.id == session.id);
-                self.stores.read_order.handle_failure(self.stores.now(), &session.store);
-                Err(CallError::into_fault(error))
-            }
+        let request = BlockGet { session: session.id, position, may_skip_check: true };
+        let encoded = self.request_block(&session, &request).await?;
+        if let Ok(content) = run_pooled(move || block.decode_shared(&encoded)).await {
+            return Ok(content);
         }
+        let request = BlockGet { may_skip_check: false, ..request };
+        let encoded = self.request_block(&session, &request).await?;
+        run_pooled(move || block.decode_shared(&encoded)).await
+    }
+
+    /// A failure ends the session, so that the next try asks another store first.
+    async fn request_block(
+        &self,
+        session: &ReadSession,
+        request: &BlockGet,
+    ) -> Result<Bytes, Fault> {
+        let answer = get_block(&session.connection, request.encode()).await;
+        if answer.is_err() {
+            self.session.lock().await.take_if(|current| current.id == session.id);
+            self.stores.read_order.handle_failure(self.stores.now(), &session.store);
+        }
+        answer.map_err(CallError::into_fault)
     }
 
     async fn session(&self) -> Result<ReadSession, Fault> {

@@ -39,10 +39,19 @@ specs::message! {
         2 => manifest: Blob,
     }
 
-    /// Answered with the encoded block.
+    /// Names a block of a session's folder. A [`BlockGet`] and a [`BlockPut`] begin with these fields.
     pub struct BlockRequest {
         1 => session: u64,
         2 => position: u32,
+    }
+
+    /// Answered with the encoded block.
+    pub struct BlockGet {
+        1 => session: u64,
+        2 => position: u32,
+        /// The store may leave the check of the digest to the reader. After a mismatch, the reader
+        /// asks again without this, so that the store finds and repairs its damage.
+        3 => may_skip_check: bool,
     }
 
     /// Answers `folder.begin`, whose request is a `WriteRequest`.

@@ -184,7 +184,7 @@ impl BlockSender<'_> {
         self.progress.missing.store(missing, Ordering::Relaxed);
         let sent = self.put_all(positions, blocks).await;
         let Err(FailedPut { position, fault }) = sent else { return Ok(()) };
-        // If a file has changed, only the source can name it.
+        // Only the source can name a file that has changed, or repair a damaged block.
         let source = self.source.clone();
         run_pooled(move || source.read_block(position)).await?;
         Err(fault)

@@ -5,10 +5,10 @@ mod logs;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use fabric_files::directory::{run_blocking, run_pooled};
+use fabric_files::directory::{run_blocking, run_syncing};
 use fabric_files::manifest::Manifest;
 use fabric_files::protocol::{
-    BlockPut, BlockRequest, BlockStored, FolderCommit, FolderCompared, FolderComparison,
+    BlockGet, BlockPut, BlockRequest, BlockStored, FolderCommit, FolderCompared, FolderComparison,
     FolderOffer, FolderOpened, HeldFolders, MissingBlocks, WriteBegun,
 };
 use fabric_files::send::FolderSource;
@@ -169,8 +169,8 @@ impl Handler {
     }
 
     async fn get(&self, request: &Request) -> Result<Bytes, Fault> {
-        let BlockRequest { session, position } = request.decode()?;
-        self.sessions.read(&request.connection, session)?.serve_block(position).await
+        let get: BlockGet = request.decode()?;
+        self.sessions.read(&request.connection, get.session)?.serve_block(get).await
     }
 
     async fn begin(
@@ -232,7 +232,7 @@ impl Handler {
             .map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
         let session = self.sessions.write(&request.connection, put.session, self.store.now())?;
         let store = self.store.clone();
-        run_pooled(move || {
+        run_syncing(move || {
             let block = session.manifest()?.block(put.position);
             let block = block
                 .ok_or_else(|| Fault::new(FaultCode::InvalidArgument, "there is no such block"))?;

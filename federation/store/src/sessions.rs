@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use fabric_files::directory::run_pooled;
 use fabric_files::manifest::Manifest;
-use fabric_files::protocol::READ_SESSION_SPAN;
+use fabric_files::protocol::{BlockGet, READ_SESSION_SPAN};
 use fabric_files::send::FolderSource;
 use fabric_quic::connection::Connection;
 use fabric_quic::env::memory::{ActiveTransfer, MemoryShare, ReservedMemory};
@@ -88,20 +88,23 @@ specs::collections!(SessionTable: by_connection);
 
 impl ReadSession {
     /// Reads a block once it fits into the session's share of the memory.
-    pub(crate) async fn serve_block(self: Arc<Self>, position: u32) -> Result<Bytes, Fault> {
-        let bytes = self.source.manifest().block(position).map_or(0, |block| block.bytes);
+    pub(crate) async fn serve_block(self: Arc<Self>, get: BlockGet) -> Result<Bytes, Fault> {
+        let bytes = self.source.manifest().block(get.position).map_or(0, |block| block.bytes);
         let memory = self.memory.reserve(bytes.into(), || u64::MAX).await;
-        let encoded = run_pooled(move || self.read_block(position)).await?;
+        let encoded = run_pooled(move || self.read_block(&get)).await?;
         Ok(Bytes::from_owner(ServedBlock { encoded, _memory: memory }))
     }
 
     /// Blocks on the disk.
-    fn read_block(&self, position: u32) -> Result<Vec<u8>, Fault> {
-        let is_content = position as usize >= self.source.manifest().listing.len();
+    fn read_block(&self, get: &BlockGet) -> Result<Vec<u8>, Fault> {
+        let is_content = get.position as usize >= self.source.manifest().listing.len();
         if let Some(refusal) = self.content_refusal.as_ref().filter(|_| is_content) {
             return Err(refusal.clone());
         }
-        self.source.read_block(position)
+        if get.may_skip_check {
+            return self.source.read_unverified(get.position);
+        }
+        self.source.read_block(get.position)
     }
 }
 

@@ -224,4 +224,16 @@ impl FolderSource for StoredSource {
             .ok_or_else(|| Fault::new(FaultCode::InvalidArgument, "there is no such block"))?;
         self.store.read_block(&self.held.folder.id, block)
     }
+
+    /// A file that is unreadable or too long is verified, which handles its damage.
+    fn read_unverified(&self, position: u32) -> Result<Vec<u8>, Fault> {
+        if let Some(block) = self.held.manifest.block(position)
+            && let path = block_path(scope_of(&self.held.folder.id), block.digest)
+            && let Ok(encoded) = self.store.directory.read(&path)
+            && encoded.len() <= 1 + block.bytes as usize
+        {
+            return Ok(encoded);
+        }
+        self.read_block(position)
+    }
 }

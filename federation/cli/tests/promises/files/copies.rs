@@ -115,6 +115,33 @@ fn two_copies_with_different_damaged_blocks_repair_each_other() {
 }
 
 #[test]
+fn a_damaged_block_that_a_peer_refuses_is_repaired_and_sent_again() {
+    let world = World::new();
+    let home = world.site(SitePlan::small("berlin"));
+    let host = world.site(SitePlan {
+        extra: &["--lend=all=64"],
+        has_store: true,
+        ..SitePlan::small("giga")
+    });
+    let names = ["first", "second"];
+    let _stores = names.map(|name| start_store(&home, name, "1Gi"));
+    let script = "mkdir out; for name in first second; do \
+                  { head -c 600000 /dev/urandom; printf end-$name; } >out/$name; done";
+    submit(&home, "prepare", script, "outputs: out");
+    home.run_with_retries(&["job", "wait", "prepare"]);
+    await_copies(&home);
+    home.run_with_retries(&["node", "drain", "b1", "--wait"]);
+    for name in names {
+        flip_last_byte(&blocks_with(&world.path(name), &format!("end-{name}"))[0]);
+    }
+    home.joins(&host);
+    let fields = "inputs: [{job: prepare, from: out, to: data}], outputs: ends";
+    submit(&home, "train", "{ tail -c 9 data/first; tail -c 10 data/second; } >ends", fields);
+    home.run_with_retries(&["job", "wait", "train"]);
+    assert_eq!(fetch(&home, "train:ends"), "end-firstend-second");
+}
+
+#[test]
 fn a_node_sends_the_checkpoint_again_that_the_only_store_of_its_home_has_lost() {
     let world = World::new();
     let home = world.site(SitePlan::small("berlin"));
