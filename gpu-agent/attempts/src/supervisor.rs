@@ -115,6 +115,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
     let mut assignment = connection.assignment(None)?;
     let mut spare: Option<SpareSandbox> = None;
     let mut network = None;
+    let mut etc = None;
     let mut previous_kind = None;
     let mut users = UserCache::default();
     loop {
@@ -147,7 +148,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
         }
         // Removing an unsuitable spare delays an attempt, so only a series of one kind gets spares.
         if is_series && let Some(user) = &supervisor.user {
-            spare = SpareSandbox::after(&attempts, &supervisor.assignment, user);
+            spare = SpareSandbox::after(&attempts, &supervisor.assignment, user, &mut etc);
         }
         // The job's variables may have secrets.
         drop(supervisor.assignment);
@@ -158,6 +159,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
         {
             spare = None;
             network = None;
+            etc = None;
             next = connection.assignment(None);
         }
         // An agent that has exited sends no more assignments.

@@ -91,9 +91,19 @@ impl MountNamespace {
 pub(super) fn in_private_namespace<T: Send>(
     work: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
+    in_copy_of(None, work)
+}
+
+/// As [`in_private_namespace`]. The thread starts with the mounts of `template`, if there is one.
+pub(super) fn in_copy_of<T: Send>(
+    template: Option<&MountNamespace>,
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     thread::scope(|scope| {
         let thread = thread::Builder::new().name("mounts".into()).spawn_scoped(scope, || {
-            unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)?;
+            unshare(CloneFlags::CLONE_FS)?;
+            template.map_or(Ok(()), MountNamespace::enter)?;
+            unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)?;
             stop_propagation_to_node()?;
             work()
         })?;

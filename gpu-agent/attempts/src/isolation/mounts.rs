@@ -31,12 +31,10 @@ use super::data_sets;
 use super::devices::PrivateDev;
 use super::entry::Namespaces;
 use super::file_version::FileVersion;
-use super::mount_calls::{
-    MountNamespace, PathHandle, bind, bind_read_only, cover, in_private_namespace,
-};
+use super::mount_calls::{MountNamespace, PathHandle, bind, bind_read_only, cover, in_copy_of};
 use super::upload_path::UploadMount;
 use super::user::JobUser;
-use super::user_databases::{self, UserDatabases};
+use super::user_databases::{self, EtcTemplate, UserDatabases};
 use crate::cache::account_cache::AccountCaches;
 use crate::files::{self, Attempts};
 use crate::protocol::IsolationPlan;
@@ -89,6 +87,8 @@ pub(super) struct MountPlan<'a> {
     /// The account's cache folder on the node.
     pub(super) cache: Option<&'a Path>,
     pub(super) upload_path: Option<&'a Path>,
+    /// Only for a user from the pool.
+    pub(super) etc: Option<&'a EtcTemplate>,
 }
 
 /// Namespaces with all mounts, but without the GPUs and the user of an attempt.
@@ -121,11 +121,8 @@ struct SharedDirectory {
 pub(super) fn source_versions() -> Vec<FileVersion> {
     let mut paths = vec![PathBuf::from("/dev"), Path::new("/run").join(RUN_PATH_OF_NAMED_USERS)];
     paths.extend(RUN_PATHS.map(|name| Path::new("/run").join(name)));
-    paths.extend(
-        [user_databases::ETC, user_databases::PASSWD, user_databases::GROUP].map(PathBuf::from),
-    );
     paths.extend(HIDDEN_DIRECTORIES.map(PathBuf::from));
-    paths.into_iter().filter_map(FileVersion::of).collect()
+    paths.into_iter().filter_map(FileVersion::of).chain(user_databases::source_versions()).collect()
 }
 
 /// True for a path of the node that the attempt's own temporary directories cover.
@@ -136,7 +133,7 @@ pub(super) fn is_below_temporary_directory(path: &Path) -> bool {
 impl MountPlan<'_> {
     pub(super) fn build(&self) -> io::Result<UnassignedMounts> {
         let supervisor_namespace = MountNamespace::current()?;
-        in_private_namespace(|| self.mount_all(supervisor_namespace))
+        in_copy_of(self.etc.map(|etc| &etc.namespace), || self.mount_all(supervisor_namespace))
     }
 
     /// Completes namespaces for this plan's attempt. Another plan may have built them.
@@ -221,7 +218,7 @@ impl MountPlan<'_> {
         self.cover_agent_directory()?;
         self.show_attempt(&attempt.path(), program.as_ref())?;
         self.show_upload()?;
-        let user_databases = self.user.home.is_none().then(UserDatabases::mount).transpose()?;
+        let user_databases = self.mount_user_databases()?;
         Ok(UnassignedMounts {
             namespace: MountNamespace::current()?,
             supervisor_namespace,
@@ -231,6 +228,16 @@ impl MountPlan<'_> {
             user_databases,
             directory: self.directory.to_owned(),
         })
+    }
+
+    fn mount_user_databases(&self) -> io::Result<Option<UserDatabases>> {
+        if self.user.home.is_some() {
+            return Ok(None);
+        }
+        if self.etc.is_none() {
+            user_databases::replace_etc()?;
+        }
+        UserDatabases::mount().map(Some)
     }
 
     /// Opens the shared directories as the job's user. One that was replaced by a link since it was

@@ -228,6 +228,7 @@ impl SandboxView {
             shared: &shared,
             cache,
             upload_path: assignment.launch.spec.upload_path().map(Path::new),
+            etc: None,
         };
         // Spare mounts may lead through a directory that only the previous user can enter.
         if let Some(mounts) = spare.filter(|_| shared.is_empty())

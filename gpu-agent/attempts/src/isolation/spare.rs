@@ -13,6 +13,7 @@ use super::file_version::FileVersion;
 use super::mounts::{MountPlan, UnassignedMounts, source_versions};
 use super::sandbox::create_private_directories;
 use super::user::JobUser;
+use super::user_databases::{ETC, EtcTemplate};
 use crate::files::{self, Attempts};
 use crate::protocol::{Assignment, AttemptLimits, CgroupParent, CpusetPlan};
 use crate::system::directory_tree;
@@ -69,8 +70,13 @@ impl SandboxKind {
 
 impl SpareSandbox {
     /// Prepares for an attempt of the same [`SandboxKind`] as the one that has ended. None after an
-    /// error, which the next attempt reports if it persists.
-    pub(crate) fn after(attempts: &Attempts, ended: &Assignment, user: &JobUser) -> Option<Self> {
+    /// error, which the next attempt reports if it persists. The caller keeps `etc` for the next call.
+    pub(crate) fn after(
+        attempts: &Attempts,
+        ended: &Assignment,
+        user: &JobUser,
+        etc: &mut Option<EtcTemplate>,
+    ) -> Option<Self> {
         let plan = ended.isolation.as_ref()?;
         let path = attempts.spare(ended.supervisor_pid);
         files::create_blank(&path).ok()?;
@@ -80,6 +86,11 @@ impl SpareSandbox {
         create_private_directories(&path).ok()?;
         let cgroups = AttemptCgroups::create(plan, &plan.spare_cgroup_name, &path).ok()?;
         let sources = source_versions();
+        let earlier = etc.take();
+        // A template shows the node's `/etc` at a second path, where it would not be covered.
+        if user.home.is_none() && !attempts.directory().starts_with(ETC) {
+            *etc = Some(EtcTemplate::renew(earlier).ok()?);
+        }
         let mounts = MountPlan {
             plan,
             user,
@@ -89,6 +100,7 @@ impl SpareSandbox {
             shared: &[],
             cache: None,
             upload_path: None,
+            etc: etc.as_ref(),
         };
         let mounts = mounts.build().ok()?;
         Some(Self { cgroups, mounts, sources, listener, directory })

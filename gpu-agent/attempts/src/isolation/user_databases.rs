@@ -8,18 +8,31 @@
 use std::fs::{self, DirEntry, File};
 use std::io;
 use std::os::unix::fs::{FileExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::mount_calls::{bind, bind_on_existing, cover, move_mount};
+use nix::mount::umount;
+
+use super::file_version::FileVersion;
+use super::mount_calls::{
+    MountNamespace, bind, bind_on_existing, cover, in_private_namespace, move_mount,
+};
 use super::user::JobUser;
 
 pub(super) const ETC: &str = "/etc";
 pub(super) const PASSWD: &str = "/etc/passwd";
-pub(super) const GROUP: &str = "/etc/group";
-/// Where the attempt's `/etc` is built.
+const GROUP: &str = "/etc/group";
+const RUN: &str = "/run";
+/// Where the attempt's `/etc` is built. Afterwards it holds the copies.
 const STAGING: &str = "/run/etc";
 /// The node's `/etc` in the attempt's.
 const NODE_ETC: &str = ".node";
+
+/// The node's mounts after [`replace_etc`], which takes a sixth of a short job's processor time. A
+/// series of sandboxes starts from copies of it. No job can write to its `/etc`.
+pub(crate) struct EtcTemplate {
+    pub(super) namespace: MountNamespace,
+    sources: Vec<FileVersion>,
+}
 
 /// A database that the node lacks has no copy.
 pub(super) struct UserDatabases {
@@ -32,26 +45,29 @@ struct DatabaseCopy {
     original: Vec<u8>,
 }
 
-impl UserDatabases {
-    /// The calling thread needs its own mount namespace with a private `/run`.
-    pub(super) fn mount() -> io::Result<Self> {
-        let staging = Path::new(STAGING);
-        fs::create_dir(staging)?;
-        cover(staging)?;
-        bind(Path::new(ETC), &staging.join(NODE_ETC))?;
-        let passwd = DatabaseCopy::create(PASSWD, &staging.join("passwd"))?;
-        let group = DatabaseCopy::create(GROUP, &staging.join("group"))?;
-        for entry in fs::read_dir(ETC)? {
-            let entry = entry?;
-            match add_entry(&entry, staging) {
-                // It is one of the copies, or it was removed meanwhile.
-                Err(error)
-                    if error.kind() == io::ErrorKind::AlreadyExists || !entry.path().exists() => {}
-                other => other?,
-            }
+impl EtcTemplate {
+    /// Returns `earlier` unless the node's `/etc` has changed since it was built.
+    pub(super) fn renew(earlier: Option<Self>) -> io::Result<Self> {
+        let sources = source_versions();
+        if let Some(template) = earlier.filter(|earlier| earlier.sources == sources) {
+            return Ok(template);
         }
-        move_mount(staging, Path::new(ETC))?;
-        Ok(Self { passwd, group })
+        let namespace = in_private_namespace(|| {
+            cover(Path::new(RUN))?;
+            replace_etc()?;
+            umount(RUN)?;
+            MountNamespace::current()
+        })?;
+        Ok(Self { namespace, sources })
+    }
+}
+
+impl UserDatabases {
+    /// The calling thread needs its own mount namespace with a private `/run`, and the result of
+    /// [`replace_etc`].
+    pub(super) fn mount() -> io::Result<Self> {
+        fs::create_dir_all(STAGING)?;
+        Ok(Self { passwd: DatabaseCopy::mount(PASSWD)?, group: DatabaseCopy::mount(GROUP)? })
     }
 
     pub(super) fn add(&self, user: &JobUser, home: &Path) -> io::Result<()> {
@@ -70,16 +86,51 @@ impl UserDatabases {
 }
 
 impl DatabaseCopy {
-    fn create(database: &str, copy: &Path) -> io::Result<Option<Self>> {
+    fn mount(database: &str) -> io::Result<Option<Self>> {
         let Ok(original) = fs::read(database) else { return Ok(None) };
-        let file = File::create(copy)?;
+        let copy = staged_path(database);
+        let file = File::create(&copy)?;
         file.write_all_at(&original, 0)?;
+        bind_on_existing(&copy, Path::new(database))?;
         Ok(Some(Self { file, original }))
     }
 
     fn prepend(&self, line: &str) -> io::Result<()> {
         self.file.write_all_at(&[line.as_bytes(), &self.original].concat(), 0)
     }
+}
+
+/// The versions of the node's paths from which an attempt's `/etc` is built.
+pub(super) fn source_versions() -> Vec<FileVersion> {
+    [ETC, PASSWD, GROUP].into_iter().filter_map(|path| FileVersion::of(path.into())).collect()
+}
+
+/// Mounts an `/etc` whose databases the node cannot replace. The calling thread needs its own mount
+/// namespace with a private `/run`.
+pub(super) fn replace_etc() -> io::Result<()> {
+    let staging = Path::new(STAGING);
+    fs::create_dir(staging)?;
+    cover(staging)?;
+    bind(Path::new(ETC), &staging.join(NODE_ETC))?;
+    for database in [PASSWD, GROUP] {
+        if let Ok(content) = fs::read(database) {
+            fs::write(staged_path(database), content)?;
+        }
+    }
+    for entry in fs::read_dir(ETC)? {
+        let entry = entry?;
+        match add_entry(&entry, staging) {
+            // It is one of the databases, or it was removed meanwhile.
+            Err(error)
+                if error.kind() == io::ErrorKind::AlreadyExists || !entry.path().exists() => {}
+            other => other?,
+        }
+    }
+    move_mount(staging, Path::new(ETC))
+}
+
+fn staged_path(database: &str) -> PathBuf {
+    database.replacen(ETC, STAGING, 1).into()
 }
 
 /// Adds an entry of the node's `/etc`. A directory is mounted, because `find` and `cp -r` follow no links.

@@ -129,6 +129,23 @@ async fn job_sees_changes_of_the_node_that_are_newer_than_the_spare() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn later_spares_follow_the_nodes_etc_and_name_only_their_own_user() {
+    let own_etc = "mkdir etc; cp /etc/passwd /etc/group etc; mount --bind etc /etc";
+    let Some(machine) = Machine::start_after(own_etc, &FOUR_GPUS) else { return };
+    let list = own(script("ls /etc; grep -o '^spillway-[0-9]*' /etc/passwd; ! touch /etc/x"));
+    let other = Launch { pool_uid: POOL_UID + 1, ..list.clone() };
+    let own_name = format!("spillway-{POOL_UID}");
+    assert_eq!(
+        run_in_spare(&machine, &other, &list).stdout,
+        format!("group\npasswd\n{own_name}\n")
+    );
+    fs::create_dir(machine.root.join("etc/app")).unwrap();
+    let done = run_in_spare(&machine, &other, &list);
+    assert_eq!(done.stdout, format!("app\ngroup\npasswd\n{own_name}\n"));
+    assert!(done.outcome.is_success(), "{}", done.stderr);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn attempt_in_a_spare_is_adopted() {
     let Some(mut machine) = Machine::start(&FOUR_GPUS) else { return };
     let text = "echo spare; until test -e /mnt/go; do sleep 0.05; done; echo adopted";
