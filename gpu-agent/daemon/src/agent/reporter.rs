@@ -6,12 +6,13 @@ use gpu_agent_core::Runner;
 use specs::backoff::Backoff;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
-use specs::unit::{Instant, Millis};
+use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{NodeOrders, NodeReport};
 use tokio::sync::mpsc;
 
 use crate::link::Link;
 use crate::link::revocations::Revocations;
+use crate::link::spread::align_report;
 use crate::metrics::Metrics;
 
 /// The default interval between reports when nothing happens.
@@ -37,6 +38,7 @@ pub(crate) struct Reporter {
     results: mpsc::Receiver<ReportResult>,
     is_in_flight: bool,
     sent_at: Instant,
+    sent_at_wall: Timestamp,
     due_at: Instant,
     /// The interval if there is nothing new; longer on an idle node of a large site.
     interval: Millis,
@@ -58,6 +60,7 @@ impl Reporter {
             results,
             is_in_flight: false,
             sent_at: Instant::ZERO,
+            sent_at_wall: Timestamp::ZERO,
             due_at: now,
             interval: INTERVAL,
             retries_left: 0,
@@ -104,6 +107,7 @@ impl Reporter {
         }
         self.is_in_flight = true;
         self.sent_at = now;
+        self.sent_at_wall = env.clock.wall();
         self.due_at = now.after(self.interval);
         let link = self.link.clone();
         let results = self.result_sender.clone();
@@ -178,6 +182,9 @@ impl Reporter {
         let has_news = self.has_news();
         self.interval = match orders.report_after {
             Millis::ZERO => INTERVAL,
+            span if span > INTERVAL && orders.spread > Millis::ZERO => {
+                align_report(self.sent_at_wall, span)
+            }
             span => span.max(INTERVAL_MIN),
         };
         if !has_news {

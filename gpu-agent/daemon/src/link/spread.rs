@@ -20,6 +20,8 @@ const RETRY_FIRST: Millis = Millis(4_000);
 /// Heartbeats are sent at multiples of this on the wall clock. With 12,500 nodes, about 80 then
 /// arrive together, which fits into the default buffer of a socket.
 const HEARTBEAT_GRID: Millis = Millis(20);
+/// The same for periodic reports, of which about 60 then share one confirmation of leadership.
+const REPORT_GRID: Millis = Millis(100);
 
 /// Zero at a small site.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -80,7 +82,16 @@ impl Spread {
 /// Shortens the delay of a heartbeat, so that it coincides with those of other nodes. Waking up costs
 /// the leader more than a heartbeat does. Clocks that differ only lose this saving.
 pub(super) fn align_heartbeat(wall: Timestamp, delay: Millis) -> Millis {
-    delay.minus(Millis(wall.0.saturating_add(delay.0) % HEARTBEAT_GRID.0))
+    align(wall, delay, HEARTBEAT_GRID)
+}
+
+/// The same for the interval after a report that was sent at `wall`.
+pub(crate) fn align_report(wall: Timestamp, interval: Millis) -> Millis {
+    align(wall, interval, REPORT_GRID)
+}
+
+fn align(wall: Timestamp, delay: Millis, grid: Millis) -> Millis {
+    delay.minus(Millis(wall.0.saturating_add(delay.0) % grid.0))
 }
 
 #[cfg(test)]
@@ -124,5 +135,12 @@ mod tests {
             assert_eq!(wall + align_heartbeat(Timestamp(wall), Millis(3_000)).0, 4_000);
         }
         assert_eq!(align_heartbeat(Timestamp(1_010), Millis(5)), Millis::ZERO);
+    }
+
+    #[test]
+    fn periodic_reports_coincide_and_keep_their_step() {
+        for wall in 1_000..1_100 {
+            assert_eq!(wall + align_report(Timestamp(wall), Millis(20_000)).0, 21_000);
+        }
     }
 }
