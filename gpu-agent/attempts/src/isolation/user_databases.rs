@@ -11,6 +11,7 @@ use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::mount::umount;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::file_version::FileVersion;
 use super::mount_calls::{
@@ -32,6 +33,8 @@ const NODE_ETC: &str = ".node";
 pub(crate) struct EtcTemplate {
     pub(super) namespace: MountNamespace,
     sources: Vec<FileVersion>,
+    /// The node's table of mounts. A copy of a mount outlives the original.
+    mount_table: File,
 }
 
 /// A database that the node lacks has no copy.
@@ -46,19 +49,23 @@ struct DatabaseCopy {
 }
 
 impl EtcTemplate {
-    /// Returns `earlier` unless the node's `/etc` has changed since it was built.
+    /// Returns `earlier` unless the node's `/etc` or its mounts have changed since it was built.
     pub(super) fn renew(earlier: Option<Self>) -> io::Result<Self> {
         let sources = source_versions();
-        if let Some(template) = earlier.filter(|earlier| earlier.sources == sources) {
+        if let Some(template) = earlier
+            && template.sources == sources
+            && !has_changed(&template.mount_table)
+        {
             return Ok(template);
         }
+        let mount_table = File::open("/proc/thread-self/mountinfo")?;
         let namespace = in_private_namespace(|| {
             cover(Path::new(RUN))?;
             replace_etc()?;
             umount(RUN)?;
             MountNamespace::current()
         })?;
-        Ok(Self { namespace, sources })
+        Ok(Self { namespace, sources, mount_table })
     }
 }
 
@@ -127,6 +134,12 @@ pub(super) fn replace_etc() -> io::Result<()> {
         }
     }
     move_mount(staging, Path::new(ETC))
+}
+
+/// True after a mount or an unmount since the last call.
+fn has_changed(mount_table: &File) -> bool {
+    let mut events = [PollFd::new(mount_table, PollFlags::PRI)];
+    poll(&mut events, Some(&Timespec::default())) != Ok(0)
 }
 
 fn staged_path(database: &str) -> PathBuf {

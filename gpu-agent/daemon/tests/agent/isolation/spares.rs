@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::SystemTime;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -143,6 +144,21 @@ async fn later_spares_follow_the_nodes_etc_and_name_only_their_own_user() {
     let done = run_in_spare(&machine, &other, &list);
     assert_eq!(done.stdout, format!("app\ngroup\npasswd\n{own_name}\n"));
     assert!(done.outcome.is_success(), "{}", done.stderr);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn later_spares_lack_a_folder_that_was_unmounted_from_etc() {
+    let own_etc = "mkdir -p etc/app; cp /etc/passwd /etc/group etc; mount --bind etc /etc
+        mount --make-shared /etc; mount -t tmpfs tmpfs /etc/app; touch /etc/app/key";
+    let Some(machine) = Machine::start_after(own_etc, &FOUR_GPUS) else { return };
+    let list = own(script("ls /etc/app"));
+    assert_eq!(run_in_spare(&machine, &list, &list).stdout, "key\n");
+    let namespace = format!("--mount=/proc/{}/ns/mnt", machine.agent.pid().as_raw_pid());
+    let unmounted = Command::new("nsenter").args([&namespace, "umount", "/etc/app"]).status();
+    assert!(unmounted.unwrap().success());
+    // One spare may be older than the change.
+    machine.run(list.clone());
+    assert_eq!(run_in_spare(&machine, &list, &list).stdout, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
