@@ -249,9 +249,20 @@ impl RemoteFolder {
         if let Some(session) = current.as_ref().filter(|it| self.stores.now() < it.renew_at) {
             return Ok(session.clone());
         }
-        let (session, _) = self.stores.open_at_any(&self.folder).await?;
+        let (session, _) =
+            self.stores.open_at_any(&self.folder).await.map_err(explain_reopening)?;
         Ok(current.insert(session).clone())
     }
+}
+
+/// A leader refuses a folder that is gone like one of another account.
+fn explain_reopening(fault: Fault) -> Fault {
+    if fault.code != FaultCode::Forbidden {
+        return fault;
+    }
+    let message =
+        "the files were lost or deleted while they were read, or access to them has ended";
+    Fault::new(fault.code, message).with_hint("repeat the command to see their state")
 }
 
 /// Receives in a task, which runs on the connection's thread. The main thread of a command would be

@@ -115,6 +115,19 @@ fn two_copies_with_different_damaged_blocks_repair_each_other() {
 }
 
 #[test]
+fn a_reader_of_the_only_copy_is_told_that_it_was_lost() {
+    let world = World::new();
+    let site = world.site(SitePlan::small("berlin"));
+    let _store = start_store(&site, "only", "1Gi");
+    let folder = folder_with(&world, "images", &[["a", "pixels"]]);
+    site.run_with_retries(&["data", "push", folder.to_str().unwrap(), "admin/images"]);
+    flip_last_byte(&blocks_with(&world.path("only"), "pixels")[0]);
+    let pull = site.run(&["data", "pull", "admin/images", &world.text("copy")]);
+    assert!(pull.err.contains("lost"), "{}", pull.err);
+    assert!(!world.path("copy/a").exists());
+}
+
+#[test]
 fn a_damaged_block_that_a_peer_refuses_is_repaired_and_sent_again() {
     let world = World::new();
     let home = world.site(SitePlan::small("berlin"));
