@@ -18,7 +18,7 @@ fi
 
 PATH=$root/target/tools/bin:$PATH
 if [[ $(mdbook --version 2>/dev/null) != 'mdbook v0.5.'* ]]; then
-    cargo install --locked --debug --no-default-features --features search --root "$root/target/tools" mdbook@0.5.2
+    cargo install --locked --debug --no-default-features --features search --root "$root/target/tools" mdbook@0.5.4
     hash -r
 fi
 
