@@ -12,6 +12,20 @@ from spillway_e2e.suites import SUITES
 from spillway_e2e.tools import E2E
 
 
+class PromptResult(TimedResult):
+    """Also prints the reason of a failure when its test ends. A suite takes minutes, and may be interrupted."""
+
+    printed_errors = 0
+    printed_failures = 0
+
+    def stopTest(self, test: unittest.TestCase) -> None:
+        super().stopTest(test)
+        self.printErrorList("ERROR", self.errors[self.printed_errors :])
+        self.printErrorList("FAIL", self.failures[self.printed_failures :])
+        self.printed_errors = len(self.errors)
+        self.printed_failures = len(self.failures)
+
+
 def main(name: str, *words: str) -> int:
     tests = [test for target in SUITES[name].target.split() for test in load(target)]
     for word in words:
@@ -19,7 +33,7 @@ def main(name: str, *words: str) -> int:
             refuse("\n  ".join([f"no test of {name} matches {word!r}; its tests are:", *map(short_name, tests)]))
     selected = [test for test in tests if not words or any(word in short_name(test) for word in words)]
     # The type stubs accept only a class that is generic in its stream, which it is not at run time.
-    runner = unittest.TextTestRunner(verbosity=2, warnings="ignore", resultclass=TimedResult)  # type: ignore[arg-type]
+    runner = unittest.TextTestRunner(verbosity=2, warnings="ignore", resultclass=PromptResult)  # type: ignore[arg-type]
     result = runner.run(unittest.TestSuite(selected))
     for test, reason in result.skipped:
         record_skip(f"{name}/{short_name(test).split('.', 2)[-1]}", reason)
