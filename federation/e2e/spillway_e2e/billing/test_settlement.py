@@ -103,7 +103,9 @@ class Settlement(UsageTest):
         rotate(self.host)
         await_all(self.host)
         self.home.run("site", "leave", "giga")
-        self.await_reason(JANUARY, "ended first")
+        # A departure closes its own month early, and no later one.
+        self.assertNotIn('"record"', self.closed(JANUARY))
+        self.await_reason("--month=2031-02", "ended first")
         self.assertEqual(self.closed(), text)
 
     def test_restored_sites_regain_the_close_and_the_host_no_names(self) -> None:
