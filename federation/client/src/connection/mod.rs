@@ -85,6 +85,13 @@ pub struct GatewayCaller {
     pub address: String,
 }
 
+/// Why no controller was reached.
+struct DialFailure {
+    /// Decides whether to retry: a silent controller may return, although another has refused.
+    last: Fault,
+    refusal: Option<Fault>,
+}
+
 /// A user's connection to a site. Clones share it, and each has one request in flight at a time.
 #[derive(Clone)]
 pub struct Client {
@@ -102,6 +109,8 @@ pub struct Client {
     stale: Option<Stale>,
     /// The last fault was returned by a controller, and is not a failure to reach one.
     is_from_controller: bool,
+    /// A refusal in the last dial, if that failed. The silence of other controllers would hide it.
+    refusal: Option<Fault>,
     endpoint: Endpoint,
     credentials: Credentials,
     /// When the certificate's expiry is checked next.
@@ -156,6 +165,7 @@ impl Client {
             is_stale: false,
             stale: None,
             is_from_controller: false,
+            refusal: None,
             endpoint,
             credentials,
             renewal_at: Instant(u64::MAX),
@@ -477,7 +487,9 @@ impl Client {
         if let Some(live) = self.live.as_ref().filter(|live| !live.0.is_closed()) {
             return Ok(live.0.clone());
         }
-        let (server, connection) = self.dial().await?;
+        let dialed = self.dial().await;
+        self.refusal = dialed.as_ref().err().and_then(|failure| failure.refusal.clone());
+        let (server, connection) = dialed.map_err(|failure| failure.last)?;
         put_first(&mut self.servers, &server);
         self.learn_controllers(&connection);
         self.live = Some(Arc::new(OpenConnection(connection.clone())));
@@ -485,7 +497,7 @@ impl Client {
     }
 
     /// Dials all controllers at staggered times, and returns the first connection that succeeds.
-    async fn dial(&self) -> Result<(String, Connection), Fault> {
+    async fn dial(&self) -> Result<(String, Connection), DialFailure> {
         let mut dials = FuturesUnordered::new();
         for (nth, server) in (0..).zip(&self.servers) {
             dials.push(async move {
@@ -494,13 +506,17 @@ impl Client {
             });
         }
         let mut last = Fault::new(FaultCode::Unreachable, "there is no controller to ask");
+        let mut refusal = None;
         while let Some(outcome) = dials.next().await {
             match outcome {
                 Ok(found) => return Ok(found),
                 Err(fault) => last = fault,
             }
+            if last.code != FaultCode::Unreachable {
+                refusal = Some(last.clone());
+            }
         }
-        Err(last)
+        Err(DialFailure { last, refusal })
     }
 
     async fn dial_one(&self, server: &str) -> Result<Connection, Fault> {
@@ -538,6 +554,7 @@ impl Client {
             let message = format!("{}, tried for {spent} s", last.message);
             return ClientError::new(code, message).with_hint(last.hint);
         }
+        let last = self.refusal.clone().filter(|_| code == FaultCode::Unreachable).unwrap_or(last);
         let message = format!("no answer from {site} in {spent} s: {}", last.message);
         if !last.hint.is_empty() && !matches!(last.detail(), Some(FaultDetail::Redirect(_))) {
             return ClientError::new(code, message).with_hint(last.hint);

@@ -212,3 +212,15 @@ async fn a_controller_of_another_authority_is_not_trusted() {
     assert_eq!(outcome.unwrap_err().code().exit_code(), 4);
     assert!(other.calls(0).is_empty());
 }
+
+#[tokio::test]
+async fn a_refused_certificate_is_reported_although_another_controller_is_silent() {
+    let mut other = Site::new();
+    let foreign = other.run(vec![Ok(Bytes::new())]);
+    let silent = other.env.sockets.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let down = silent.local_addr().unwrap().to_string();
+    let mut client = Site::new().client(vec![foreign, down], SHORT.times(3));
+    let failure = client.call(EmptyRead, &Empty {}).await.unwrap_err();
+    assert_eq!(failure.code(), FaultCode::Unreachable);
+    assert!(failure.fault.message.contains("certificate"), "{failure:?}");
+}
