@@ -77,6 +77,8 @@ struct HeldFiles {
     pending: Vec<PendingFiles>,
     /// See [`PeerFiles::is_complete`].
     is_complete: bool,
+    /// A host below `ClusterVersion::V35`, which sends no default results.
+    is_older: bool,
     abandoned: Vec<AbandonedAttempt>,
 }
 
@@ -106,7 +108,8 @@ impl FilesInTransit {
         if let Some(own) = state.own() {
             self.sight(now, state, own, &pending);
         }
-        let held = HeldFiles { at: now, pending, is_complete: true, abandoned: Vec::new() };
+        let abandoned = Vec::new();
+        let held = HeldFiles { at: now, pending, is_complete: true, is_older: false, abandoned };
         self.nodes.insert(report.node.clone(), held);
     }
 
@@ -152,7 +155,8 @@ impl FilesInTransit {
         self.sight(now, state, &report.host, pending);
         let pending = pending.iter().take(PENDING_MAX).cloned().collect();
         let abandoned = abandoned.iter().take(PENDING_MAX).cloned().collect();
-        let held = HeldFiles { at: now, pending, is_complete: *is_complete, abandoned };
+        let is_older = !report.follows_countries;
+        let held = HeldFiles { at: now, pending, is_complete: *is_complete, is_older, abandoned };
         self.hosts.insert(report.host.clone(), held);
     }
 
@@ -254,7 +258,8 @@ impl FilesInTransit {
         id: JobId,
         timer: WaitTimer,
     ) -> bool {
-        if timer.wait.kind == FileWaitKind::Results {
+        let awaits_results = timer.wait.kind == FileWaitKind::Results;
+        if awaits_results {
             let has_results = state.job_files.get(&id).is_some_and(JobFiles::has_last_results);
             if has_results || self.is_abandoned(state, id, timer.wait.epoch) {
                 return clock.now.since(timer.held_at.unwrap_or(clock.reign)) >= HANDOVER;
@@ -269,7 +274,8 @@ impl FilesInTransit {
         let known_at = if state.is_own(&attempt.host) {
             (clock.reign_age() >= HOLDER_SILENCE).then_some(clock.now)
         } else {
-            self.hosts.get(&attempt.host).filter(|held| held.is_complete).map(|held| held.at)
+            let host = self.hosts.get(&attempt.host);
+            host.filter(|it| it.is_complete || (awaits_results && it.is_older)).map(|it| it.at)
         };
         let quiet_since = timer.held_at.unwrap_or(timer.since);
         known_at.is_some_and(|at| at >= quiet_since.after(HANDOVER))

@@ -8,7 +8,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::parts::PendingFiles;
 use specs::wire::store::StoreReport;
 
-use super::lab::{Loan, repairing_site, store_report, trainer};
+use super::lab::{Loan, repairing_site, site_of_version, store_report, trainer};
 use super::waits::{pending_for, report_from_node};
 use crate::common::Site;
 
@@ -128,6 +128,26 @@ fn a_silent_store_of_the_host_delays_a_stopped_gang_but_hardly_one_that_lost_a_n
     let [lost, .., stopped] = endings();
     assert!(guest_waits_after(&mut ended_guest(stopped), 30, None));
     assert!(!guest_waits_after(&mut ended_guest(lost), 12, None));
+}
+
+#[test]
+fn default_results_are_awaited_only_from_a_host_that_can_send_them() {
+    for version in [ClusterVersion::USAGE, ClusterVersion::V35] {
+        let mut home = site_of_version("berlin", ClusterVersion::V35);
+        let mut host = site_of_version("giga", version);
+        home.start_store("s1", 1);
+        host.start_store("s1", 1);
+        let mut spec = trainer(1);
+        spec.files.as_mut().unwrap().outputs.clear();
+        let mut loan = Loan::queued_between(home, host, spec, &[]);
+        loan.exchange();
+        loan.host.start_guest(1);
+        // With a silent store, the host cannot tell that it holds nothing. Nor can an earlier release.
+        guest_waits_after(&mut loan, 20, None);
+        loan.host.end_guest(1, Outcome::exited(0, 0));
+        let waits = guest_waits_after(&mut loan, 10, None);
+        assert_eq!(waits, version == ClusterVersion::V35, "{version:?}");
+    }
 }
 
 #[test]

@@ -63,8 +63,17 @@ pub(super) struct Loan {
 
 impl Loan {
     /// Job 1 is queued, and the sites know each other.
-    pub(super) fn queued(mut spec: JobSpec, uploads: &[Folder]) -> Self {
-        let mut loan = Self { home: site("berlin"), host: site("giga") };
+    pub(super) fn queued(spec: JobSpec, uploads: &[Folder]) -> Self {
+        Self::queued_between(site("berlin"), site("giga"), spec, uploads)
+    }
+
+    pub(super) fn queued_between(
+        home: Site,
+        host: Site,
+        mut spec: JobSpec,
+        uploads: &[Folder],
+    ) -> Self {
+        let mut loan = Self { home, host };
         loan.home.join("giga");
         loan.host.join("berlin");
         loan.home.run(100, gang(2, 8));
