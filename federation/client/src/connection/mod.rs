@@ -92,6 +92,14 @@ struct DialFailure {
     refusal: Option<Fault>,
 }
 
+impl From<Unreached> for DialFailure {
+    fn from(unreached: Unreached) -> Self {
+        let is_refusal = unreached.is_refusal() || unreached.error.awaits_renewal();
+        let last = unreached.into_fault();
+        Self { refusal: is_refusal.then(|| last.clone()), last }
+    }
+}
+
 /// A user's connection to a site. Clones share it, and each has one request in flight at a time.
 #[derive(Clone)]
 pub struct Client {
@@ -364,7 +372,7 @@ impl Client {
     ) -> ClientResult<R::Answer> {
         let body = Bytes::from(request.encode());
         let calling = async {
-            let connection = self.dial_one(server).await?;
+            let connection = self.dial_one(server).await.map_err(|failure| failure.last)?;
             let options = CallOptions { deadline: Some(span), ..CallOptions::default() };
             let answer = connection.call_with(R::METHOD, body, options).await;
             connection.close("done");
@@ -508,26 +516,25 @@ impl Client {
         let mut last = Fault::new(FaultCode::Unreachable, "there is no controller to ask");
         let mut refusal = None;
         while let Some(outcome) = dials.next().await {
-            match outcome {
+            let failure = match outcome {
                 Ok(found) => return Ok(found),
-                Err(fault) => last = fault,
-            }
-            if last.code != FaultCode::Unreachable {
-                refusal = Some(last.clone());
-            }
+                Err(failure) => failure,
+            };
+            last = failure.last;
+            refusal = failure.refusal.or(refusal);
         }
         Err(DialFailure { last, refusal })
     }
 
-    async fn dial_one(&self, server: &str) -> Result<Connection, Fault> {
+    async fn dial_one(&self, server: &str) -> Result<Connection, DialFailure> {
         let expect = Expect::Controller { site: self.site.clone() };
-        let dialed = self.endpoint.reach(server, &expect, CONTROL).await;
-        let connection = dialed.map_err(Unreached::into_fault)?;
+        let connection = self.endpoint.reach(server, &expect, CONTROL).await?;
         let found = connection.peer_key().map(|key| key.id);
         if self.controller_key.is_some_and(|expected| found != Some(expected)) {
             connection.close("another controller is wanted");
             let message = format!("{server} lacks the key of the chosen controller");
-            return Err(Fault::new(FaultCode::Unreachable, message));
+            let last = Fault::new(FaultCode::Unreachable, message);
+            return Err(DialFailure { last, refusal: None });
         }
         Ok(connection)
     }

@@ -261,7 +261,7 @@ impl Client {
     /// Sends the request over a new connection: a restarted controller does not know the old one.
     async fn send_to(&self, server: String, call: &Call, span: Millis) -> HedgedResult {
         let dialed = match self.turn(|it| &it.hedges).await {
-            Ok(_turn) => self.dial_one(&server).await,
+            Ok(_turn) => self.dial_one(&server).await.map_err(|failure| failure.last),
             Err(fault) => Err(fault),
         };
         match dialed {
