@@ -89,14 +89,14 @@ pub struct GatewayCaller {
 struct DialFailure {
     /// Decides whether to retry: a silent controller may return, although another has refused.
     last: Fault,
-    refusal: Option<Fault>,
+    refusal: Option<Box<Fault>>,
 }
 
 impl From<Unreached> for DialFailure {
     fn from(unreached: Unreached) -> Self {
         let is_refusal = unreached.is_refusal() || unreached.error.awaits_renewal();
         let last = unreached.into_fault();
-        Self { refusal: is_refusal.then(|| last.clone()), last }
+        Self { refusal: is_refusal.then(|| Box::new(last.clone())), last }
     }
 }
 
@@ -118,7 +118,7 @@ pub struct Client {
     /// The last fault was returned by a controller, and is not a failure to reach one.
     is_from_controller: bool,
     /// A refusal in the last dial, if that failed. The silence of other controllers would hide it.
-    refusal: Option<Fault>,
+    refusal: Option<Box<Fault>>,
     endpoint: Endpoint,
     credentials: Credentials,
     /// When the certificate's expiry is checked next.
@@ -561,7 +561,8 @@ impl Client {
             let message = format!("{}, tried for {spent} s", last.message);
             return ClientError::new(code, message).with_hint(last.hint);
         }
-        let last = self.refusal.clone().filter(|_| code == FaultCode::Unreachable).unwrap_or(last);
+        let refusal = self.refusal.as_deref().filter(|_| code == FaultCode::Unreachable);
+        let last = refusal.cloned().unwrap_or(last);
         let message = format!("no answer from {site} in {spent} s: {}", last.message);
         if !last.hint.is_empty() && !matches!(last.detail(), Some(FaultDetail::Redirect(_))) {
             return ClientError::new(code, message).with_hint(last.hint);
