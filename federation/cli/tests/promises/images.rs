@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::promises::harness::cluster::{
     CommandResult, FEDERATION, PATIENCE, SHORT_TERMS, Site, SitePlan, World, free_address,
+    own_address,
 };
 use crate::promises::harness::disk::Disk;
 use crate::promises::harness::leaks::files_with;
@@ -156,8 +157,8 @@ fn remote_commands_and_sessions_have_the_seccomp_filter_and_the_rendezvous_id() 
     let Some(registry) = Registry::start(&world) else { return };
     let mut site =
         site_without_nodes(&world, SitePlan { has_store: true, ..SitePlan::small("berlin") });
-    registry.add_node(&mut site, "b1", &registry.address, &["--address=127.0.0.1"]);
-    registry.add_node(&mut site, "b2", &registry.address, &["--address=127.0.0.2"]);
+    registry.add_node(&mut site, "b1", &registry.address, &[&own_address(4)]);
+    registry.add_node(&mut site, "b2", &registry.address, &[&own_address(5)]);
     registry.log_in(&site, PASSWORD, &["--account=acme"]).success();
     registry.push("trainer", "echo 'echo $PET_RDZV_ID $(grep Seccomp: /proc/self/status)' >show");
     let command = "for host in $(cut -d' ' -f1 $SPILLWAY_HOSTFILE); do \
@@ -221,7 +222,7 @@ fn gang_runs_one_digest_while_its_tag_moves() {
     let gate = Gate::closed(&registry);
     for (index, node) in ["b1", "b2", "b3", "b4"].into_iter().enumerate() {
         let address = if node == "b2" { &registry.address } else { &gate.address };
-        registry.add_node(&mut site, node, address, &[&format!("--address=127.0.0.{}", index + 1)]);
+        registry.add_node(&mut site, node, address, &[&own_address(6 + index)]);
     }
     registry.log_in(&site, PASSWORD, &["--account=acme"]).success();
     let digest = registry.push("trainer", "echo old >version");

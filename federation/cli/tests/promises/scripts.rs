@@ -4,7 +4,6 @@ use std::fs;
 use std::path::Path;
 
 use crate::promises::harness::cluster::{CommandResult, FEDERATION, SitePlan, World};
-use crate::promises::node_faults::await_state;
 
 fn script(world: &World, name: &str, text: &str) -> String {
     fs::write(world.path(name), text).unwrap();
@@ -55,13 +54,7 @@ fn script_runs_as_a_file_with_its_arguments_and_environment() {
 fn batch_script_has_slurms_streams_variables_and_node_names() {
     let world = World::new();
     let site = world.site(SitePlan { nodes: 0, ..SitePlan::small("berlin") });
-    // All sites assign the same ports, so `srun` would reach the script of a concurrent test.
-    let [.., high, low] = std::process::id().to_be_bytes();
-    let address = format!("--address=127.{high}.{low}.2");
-    let token = world.file(&site.run_with_retries(&["node", "add", "b1"]));
-    let mut agent = site.agent_with("b1", &["--declare=b200:2", &address]);
-    agent.start_with(&["--token-file", &token]);
-    await_state(&site, "b1", "ready");
+    let _agent = site.start_node_at("b1", 1);
     let text = "#!/bin/bash\n#SBATCH --gpus=1 --array=7 -o /dev/stdout -e /dev/stderr\n\
         srun -w \"$(squeue -h -j $SLURM_JOB_ID -o %N)\" echo $ENVIRONMENT\n\
         srun sh -c 'trap : PIPE; while sleep 0.1; do echo ready; done' 2>/dev/null | head -1\n\

@@ -186,7 +186,8 @@ fn files_outlive_the_agent_and_end_with_their_attempt() {
 #[test]
 fn remote_commands_get_the_secrets_on_each_node() {
     let world = World::new();
-    let site = world.site(SitePlan { nodes: 2, ..SitePlan::small("berlin") });
+    let site = world.site(SitePlan { nodes: 0, ..SitePlan::small("berlin") });
+    let _agents = [site.start_node_at("b1", 2), site.start_node_at("b2", 3)];
     set(&site, "TOKEN", "two\nlines\r\n");
     let script = world.file(
         "#!/bin/sh\n#SBATCH -N 2 --gpus-per-node=1 -o /dev/null\n\

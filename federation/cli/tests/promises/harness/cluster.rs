@@ -348,6 +348,17 @@ impl Site<'_> {
         Daemon::of(&format!("agent-{node}"), agent, &self.world.config())
     }
 
+    /// Starts a node with two GPUs at [`own_address`]. The node ends with the returned agent.
+    pub(crate) fn start_node_at(&self, node: &str, number: usize) -> Daemon {
+        let token = self.world.file(&succeed(&self.patient().enroll(node)));
+        let mut agent = self.agent_with(node, &["--declare=b200:2", &own_address(number)]);
+        agent.start_with(&["--token-file", &token]);
+        await_that(&format!("{node} is ready"), PATIENCE, || {
+            self.commands().ready_nodes().iter().any(|it| it["node"] == node)
+        });
+        agent
+    }
+
     fn add_node(&mut self, node: &str) {
         let token = succeed(&self.patient().enroll(node));
         let file = self.world.file(&token);
@@ -504,4 +515,12 @@ fn succeed(launch: &Launch) -> String {
 /// An unused address on the loopback interface, which no other test gets.
 pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", free_port(Ipv4Addr::LOCALHOST).unwrap())
+}
+
+/// The flag that gives an agent an address that no other test process uses. All sites assign the
+/// same ports, so `srun` or a remote shell at 127.0.0.1 could reach the job of a concurrent test.
+/// Under `cargo test` the tests share a process, so each needs numbers of its own.
+pub(crate) fn own_address(number: usize) -> String {
+    let [.., high, low] = std::process::id().to_be_bytes();
+    format!("--address=127.{high}.{low}.{number}")
 }
