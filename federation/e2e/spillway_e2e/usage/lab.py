@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from spillway_e2e.harness import NODE_FLAGS, Site, free_addresses
+from spillway_e2e.harness import NODE_FLAGS, HarnessError, Site, free_addresses
 
 PATIENCE_S = 180
 THIS_MONTH = time.strftime("--month=%Y-%m", time.gmtime())
@@ -67,6 +67,21 @@ def restore(site: Site, backup: str, address: str, name: str, *flags: str) -> No
 
 def back_up(site: Site, keep: int = 9) -> str:
     return site.run("backup", str(site.directory / "backups"), f"--keep={keep}").strip()
+
+
+def await_statement(site: Site, peer: Site, month: str) -> str:
+    """At the end of its recovery, a restored site refuses statements while it compares its records once more."""
+    texts: list[str] = []
+
+    def is_printed() -> bool:
+        printed = site.call("usage", "statement", f"--peer={peer.name}", month)
+        if printed.returncode != 0 and "still recovering" not in printed.stderr:
+            raise HarnessError(f"{site.name} prints no statement: {printed.stderr}")
+        texts.append(printed.stdout)
+        return printed.returncode == 0
+
+    site.wait_until(f"{site.name} prints the statement", is_printed)
+    return texts[-1]
 
 
 class WallClock:
@@ -127,7 +142,7 @@ class UsageTest(unittest.TestCase):
         sites = [home, host]
         home.wait_until("the reports are complete", lambda: not any(site.call(*flags).returncode for site in sites))
         home.wait_until("all is signed", lambda: not any(it["unsigned"] for site in sites for it in site.items(*flags)))
-        text = home.run("usage", "statement", f"--peer={host.name}", month)
-        self.assertEqual(text, host.run("usage", "statement", f"--peer={home.name}", month))
+        text = await_statement(home, host, month)
+        self.assertEqual(text, await_statement(host, home, month))
         home.run("usage", "verify", "-", stdin=text)
         return text
