@@ -515,7 +515,9 @@ fn peer_copies_are_tested_with_access_and_do_not_pass_without() {
     // The rate of so little memory is reported but not compared: it would measure the machine's
     // load.
     let compared = gpus[0]["measured"]["compared"].as_object().unwrap();
-    assert!(compared.keys().all(|name| name.ends_with("MillicyclesPerStep")), "{compared:?}");
+    let is_independent_of_load =
+        |name: &String| name.ends_with("MillicyclesPerStep") || name == "pcieLanes";
+    assert!(compared.keys().all(is_independent_of_load), "{compared:?}");
 }
 
 #[test]
