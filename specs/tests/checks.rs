@@ -240,6 +240,9 @@ fn an_interrupted_or_failed_run_continues_until_a_source_changes() {
     repository.write("target/b", "false");
     assert_eq!(run(".ci/long"), "bc 1");
     assert_eq!(run(".ci/long"), "b 1");
+    repository.write("target/b", ". .ci/steps.sh && step nested false");
+    assert_eq!(run(".ci/long"), "b 1");
+    assert_eq!(run(".ci/long"), "b 1", "a failure in a command that it calls has not passed");
     assert_eq!(run(".ci/long --restart"), "abc 1");
     repository.write("source", "changed");
     assert_eq!(run(".ci/long"), "abc 1");
