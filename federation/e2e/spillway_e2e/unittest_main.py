@@ -4,6 +4,7 @@ import importlib
 import sys
 import unittest
 from collections.abc import Iterator
+from typing import Any
 
 from spillway_e2e.durations import TimedResult
 from spillway_e2e.needs import record_skip
@@ -13,13 +14,20 @@ from spillway_e2e.tools import E2E
 
 
 class PromptResult(TimedResult):
-    """Also prints the reason of a failure when its test ends. A suite takes minutes, and may be interrupted."""
+    """Also prints the reason of a failure when its test or subtest ends. A suite may be interrupted."""
 
     printed_errors = 0
     printed_failures = 0
 
+    def addSubTest(self, test: unittest.TestCase, subtest: unittest.TestCase, err: Any) -> None:
+        super().addSubTest(test, subtest, err)
+        self.print_new_failures()
+
     def stopTest(self, test: unittest.TestCase) -> None:
         super().stopTest(test)
+        self.print_new_failures()
+
+    def print_new_failures(self) -> None:
         self.printErrorList("ERROR", self.errors[self.printed_errors :])
         self.printErrorList("FAIL", self.failures[self.printed_failures :])
         self.printed_errors = len(self.errors)

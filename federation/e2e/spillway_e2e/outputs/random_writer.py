@@ -6,12 +6,14 @@ The outputs are divided into slots, so that one node of each attempt writes a pa
 appears in the shared folder.
 """
 
+import fcntl
 import os
 import random
 import shutil
 import signal
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 SLOTS = 4
@@ -21,6 +23,17 @@ STEP_SECONDS = 0.2
 STEPS_PER_CHECKPOINT = 5
 # Above the size up to which files share a block.
 LARGE_FILE_BYTES = 600_000
+
+
+@contextmanager
+def locked(folder: Path, mode: int) -> Iterator[None]:
+    """A step has a shared lock on the shared folder. With an exclusive one, the test kills a node between two steps."""
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, mode)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def operate(out: Path, slot: int, seed: str) -> None:
@@ -67,9 +80,10 @@ def main(seed: int, shared: Path) -> int:
     step = max([int(it.read_text()) for it in Path("ckpt").iterdir()], default=0)
     while not (shared / "stop").exists():
         step += 1
-        for slot in slots:
-            operate(Path("out"), slot, f"{seed},{slot},{step},{epoch}")
-            operate(shared / "out", slot, f"{seed},{slot},{step},{epoch}")
+        with locked(shared, fcntl.LOCK_SH):
+            for slot in slots:
+                operate(Path("out"), slot, f"{seed},{slot},{step},{epoch}")
+                operate(shared / "out", slot, f"{seed},{slot},{step},{epoch}")
         (shared / f"running-{epoch}-{rank}").touch()
         is_stopped = signal.sigtimedwait([signal.SIGTERM], STEP_SECONDS) is not None
         if rank == 0 and (saves_at_stop if is_stopped else step % STEPS_PER_CHECKPOINT == 0):

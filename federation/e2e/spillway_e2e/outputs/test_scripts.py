@@ -1,5 +1,6 @@
 """Seeded scripts under recalls, drains, resizes and dead nodes. Their results must equal those on shared storage."""
 
+import fcntl
 import random
 import shutil
 import subprocess
@@ -7,6 +8,7 @@ import sys
 import time
 import unittest
 from collections import Counter
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
@@ -15,7 +17,7 @@ from typing import Any
 
 from spillway_e2e.harness import free_address, job_file, kill_machine
 from spillway_e2e.outputs.lab import drain, found, read_tree, undrain
-from spillway_e2e.outputs.random_writer import SLOTS
+from spillway_e2e.outputs.random_writer import SLOTS, locked
 
 BATCHES = 10
 SCRIPTS_PER_BATCH = 10
@@ -106,7 +108,10 @@ class Scripts(unittest.TestCase):
         site = self.home if attempt["host"] == self.home.name else self.host
         node = rng.choice([it for it in site.nodes if it.name in attempt["nodes"]])
         if kind == "kill":
-            kill_machine(node)
+            with ExitStack() as locks:
+                for script in scripts:
+                    locks.enter_context(locked(script.shared, fcntl.LOCK_EX))
+                kill_machine(node)
             site.wait_until("the node is down", lambda: site.node_states()[node.name] != "ready")
             self.await_departure(scripts, [node.name])
             node.start()
@@ -167,4 +172,6 @@ class Scripts(unittest.TestCase):
             self.assertEqual(len(named), 1, shown)
             lost_slots += [f"slot{it}" for it in range(named[0].index(dead_node), SLOTS, len(named[0]))]
         differing = [it for it in sorted({*actual, *expected}) if actual.get(it, "") != expected.get(it, "")]
-        self.assertEqual([it for it in differing if not it.startswith(tuple(lost_slots))], [], shown)
+        unexplained = [it for it in differing if not it.startswith(tuple(lost_slots))]
+        sizes = [f"{it}: {len(actual.get(it) or '')} bytes, not {len(expected.get(it) or '')}" for it in unexplained]
+        self.assertEqual(sizes, [], shown)
