@@ -50,3 +50,10 @@ fn a_home_fetches_a_batch_that_it_lost_during_its_recovery() {
     let run = chaos_sim::run_billing(483, false);
     assert!(run.violation.is_none(), "{:?}", run.violation);
 }
+
+/// A job with a secret may run only at a peer, which is removed and joins again.
+#[test]
+fn a_job_runs_after_its_secret_is_shared_with_a_rejoined_peer() {
+    let run = chaos_sim::run_billing(195, false);
+    assert!(run.violation.is_none(), "{:?}", run.violation);
+}

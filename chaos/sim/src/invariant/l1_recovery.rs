@@ -72,6 +72,7 @@ impl World {
         if healing_for > GIVE_UP_AFTER {
             self.end_reservations();
             self.fence_exited_nodes();
+            self.share_secrets_again();
         }
         let open: Vec<(usize, JobId)> = self.oracle.open.iter().copied().collect();
         for (site, id) in open {

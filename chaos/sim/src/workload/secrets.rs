@@ -33,6 +33,16 @@ impl World {
         }
     }
 
+    /// The removal of a peer ends the sharing with it, so owners share again after it has rejoined.
+    pub(crate) fn share_secrets_again(&mut self) {
+        for site in 0..self.sites.len() {
+            let state = self.sites[site].log.latest();
+            if keys().any(|key| state.secrets.contains(&key)) {
+                self.set_secrets(site);
+            }
+        }
+    }
+
     /// Repeats itself until all accounts have the secret, and share it with the peers.
     pub(super) fn set_secrets(&mut self, site: usize) {
         let state = self.sites[site].log.latest();
