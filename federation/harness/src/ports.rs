@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::process;
 
 use parking_lot::Mutex;
 
@@ -32,12 +33,21 @@ pub fn free_port(ip: Ipv4Addr) -> Result<u16, HarnessError> {
         if let Some(port) = reserved.unused.find(|port| is_free(ip, *port)) {
             return Ok(port);
         }
-        let mut firsts = PORTS.step_by(BLOCK_PORTS.into());
-        let found = firsts.find_map(|first| Some((first, reserve(first)?)));
+        let found = blocks(process::id()).find_map(|first| Some((first, reserve(first)?)));
         let (first, block) = found.ok_or(HarnessError::NoFreePort)?;
         reserved.blocks.push(block);
         reserved.unused = first..first + BLOCK_PORTS;
     }
+}
+
+/// The first port of each block, in the order in which a process tries them.
+///
+/// `federation dev` returns to its ports after a restart, without a reservation. If all processes
+/// began with the same block, the next one would take exactly those ports.
+fn blocks(pid: u32) -> impl Iterator<Item = u16> {
+    let firsts = PORTS.step_by(BLOCK_PORTS.into());
+    let count = firsts.len();
+    firsts.cycle().skip(pid as usize % count).take(count)
 }
 
 fn reserve(first: u16) -> Option<UnixDatagram> {
@@ -47,4 +57,17 @@ fn reserve(first: u16) -> Option<UnixDatagram> {
 
 fn is_free(ip: Ipv4Addr, port: u16) -> bool {
     UdpSocket::bind((ip, port)).is_ok() && TcpListener::bind((ip, port)).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn processes_begin_with_different_blocks_and_try_each_once() {
+        assert_ne!(blocks(4_321).next(), blocks(4_322).next());
+        let mut tried = Vec::from_iter(blocks(4_321));
+        tried.sort_unstable();
+        assert_eq!(tried, Vec::from_iter(PORTS.step_by(BLOCK_PORTS.into())));
+    }
 }
