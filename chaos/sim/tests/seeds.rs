@@ -57,3 +57,10 @@ fn a_job_runs_after_its_secret_is_shared_with_a_rejoined_peer() {
     let run = chaos_sim::run_billing(195, false);
     assert!(run.violation.is_none(), "{:?}", run.violation);
 }
+
+/// The only copy of a notebook's last save is lost just before its next start.
+#[test]
+fn a_notebook_starts_from_its_previous_save_after_the_loss_of_a_store() {
+    let run = chaos_sim::run_outputs(309, false);
+    assert!(run.violation.is_none(), "{:?}", run.violation);
+}

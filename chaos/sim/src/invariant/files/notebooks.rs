@@ -71,7 +71,8 @@ fn broken_by(world: &mut World, site: usize, id: JobId) -> Option<&'static str> 
     (saved != Some(final_save) && !truth.was_silent).then_some(LAST_SAVE)
 }
 
+/// The latest save that still exists. One that was lost with its store has no shards.
 fn last_save(world: &World, job: JobId) -> Option<Digest> {
-    let shards = world.files.oracle.recorded.get(&job)?.values().next_back()?;
-    shards.values().next().copied()
+    let saves = world.files.oracle.recorded.get(&job)?;
+    saves.values().rev().find_map(|shards| shards.values().next().copied())
 }
