@@ -64,3 +64,10 @@ fn a_notebook_starts_from_its_previous_save_after_the_loss_of_a_store() {
     let run = chaos_sim::run_outputs(309, false);
     assert!(run.violation.is_none(), "{:?}", run.violation);
 }
+
+/// A store loses the only copy of a stopped attempt's outputs just before the next attempt is placed.
+#[test]
+fn lost_outputs_are_kept_when_their_node_sends_them_again() {
+    let run = chaos_sim::run_outputs(796, false);
+    assert!(run.violation.is_none(), "{:?}", run.violation);
+}

@@ -1,6 +1,6 @@
 //! The outputs that follow a job from one attempt to the next, and default results.
 
-use federation_core::{Reply, SpaceShortage, WriteKind, select_evictions};
+use federation_core::{Command, LoseFolders, Reply, SpaceShortage, WriteKind, select_evictions};
 use specs::fault::FaultCode;
 use specs::id::Epoch;
 use specs::job::JobSpec;
@@ -79,6 +79,31 @@ fn only_outputs_that_the_next_attempt_has_started_without_are_merged_later() {
     }
     assert_eq!(refusal(site.send(&sent)), FaultCode::Conflict);
     assert_eq!(site.send(&late), Reply::Done);
+    let files = site.files_of(1);
+    assert_eq!(Vec::from_iter(files.all_results().map(|it| it.folder.id.digest.0[0])), [2, 3, 1]);
+}
+
+#[test]
+fn outputs_that_a_store_has_lost_before_the_next_attempt_are_merged_when_sent_again() {
+    let mut site = running(trainer(2));
+    stop(&mut site);
+    let [stored, lost] = [0, 1].map(|rank| Part {
+        kept_names: Some(Digest([1; 32])),
+        ..outputs(PartKind::Result, rank.into(), rank)
+    });
+    site.send(&stored);
+    site.send(&lost);
+    let folders = vec![lost.folder.clone().unwrap().id];
+    let as_of = site.state.revision;
+    site.apply(Command::LoseFolders(LoseFolders { store: "s1".parse().unwrap(), folders, as_of }));
+    waits_after(&mut site, 20);
+    assert_eq!(restored_digests(&site), [0]);
+    site.start(1);
+    for rank in [0, 1] {
+        site.send(&Part { epoch: Epoch(2), ..outputs(PartKind::Outputs, rank.into(), rank + 2) });
+    }
+    assert_eq!(refusal(site.send(&stored)), FaultCode::Conflict);
+    assert_eq!(site.send(&lost), Reply::Done);
     let files = site.files_of(1);
     assert_eq!(Vec::from_iter(files.all_results().map(|it| it.folder.id.digest.0[0])), [2, 3, 1]);
 }

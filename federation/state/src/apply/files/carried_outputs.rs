@@ -134,11 +134,9 @@ pub(super) fn handle_placement(state: &mut State, job: &Job) -> Vec<String> {
         let ranks = unsent_ranks(job, record, previous);
         let epoch = previous.epoch;
         carried.unsent.extend((!ranks.is_empty()).then_some(UnsentOutputs { epoch, ranks }));
-        carried.unsent.retain(|it| job.attempt(it.epoch).is_some());
     }
-    carried.parts.retain(|it| {
-        it.part.digest.is_none() || folder_of(state, job.id, record, &it.part).is_some()
-    });
+    carried.drop_lost(|part| folder_of(state, job.id, record, part).is_none());
+    carried.unsent.retain(|it| job.attempt(it.epoch).is_some());
     let epochs = BTreeSet::from_iter(carried.parts.iter().map(|it| it.epoch));
     if let Some(dropped) = epochs.iter().nth_back(ATTEMPTS_MAX) {
         carried.parts.retain(|it| it.epoch > *dropped);
@@ -192,6 +190,17 @@ impl CarriedOutputs {
     fn add_loss(&mut self, loss: String) {
         if self.losses.len() < LOSSES_MAX && !self.losses.contains(&loss) {
             self.losses.push(loss);
+        }
+    }
+
+    /// Drops the parts whose folders no store has. They count as unsent, so that they are merged if
+    /// their nodes send them again.
+    fn drop_lost(&mut self, is_lost: impl Fn(&StoredPart) -> bool) {
+        let lost = self.parts.extract_if(.., |it| it.part.digest.is_some() && is_lost(&it.part));
+        let lost = Vec::from_iter(lost);
+        for attempt in lost.chunk_by(|one, other| one.epoch == other.epoch) {
+            let ranks = attempt.iter().map(|it| it.part.rank).collect();
+            self.unsent.push(UnsentOutputs { epoch: attempt[0].epoch, ranks });
         }
     }
 

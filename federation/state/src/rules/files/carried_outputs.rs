@@ -3,7 +3,7 @@
 //! # Invariants
 //! * An attempt starts with the latest part from each node of the attempt before it.
 //! * The parts of an attempt stay until every node of a later one has sent its share.
-//! * What a node has not sent when the next attempt is placed becomes a gap.
+//! * What no store has when the next attempt is placed becomes a gap, and is merged if it arrives.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
