@@ -71,3 +71,10 @@ fn lost_outputs_are_kept_when_their_node_sends_them_again() {
     let run = chaos_sim::run_outputs(796, false);
     assert!(run.violation.is_none(), "{:?}", run.violation);
 }
+
+/// A gang's nodes die while their leader suspects most of the healthy ones too.
+#[test]
+fn dead_nodes_are_reclaimed_once_the_operator_allows_it() {
+    let run = chaos_sim::run_engines(989, false);
+    assert!(run.violation.is_none(), "{:?}", run.violation);
+}

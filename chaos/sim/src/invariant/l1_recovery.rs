@@ -3,10 +3,10 @@
 //! when faults stop. Jobs that no site could ever run may wait indefinitely, so they are cancelled a
 //! while later, and reservations are deleted.
 
-use federation_core::State;
+use federation_core::{Command, SetSite, State};
 use specs::id::{GpuClass, JobId, SiteId};
 use specs::job::{JobClass, JobSpec};
-use specs::site::{Notice, PeeringStage};
+use specs::site::{Notice, PeeringStage, TermsChange};
 use specs::unit::{GpuCount, Millis};
 use specs::version::ClusterVersion;
 
@@ -73,6 +73,7 @@ impl World {
             self.end_reservations();
             self.fence_exited_nodes();
             self.share_secrets_again();
+            self.allow_held_reclaims();
         }
         let open: Vec<(usize, JobId)> = self.oracle.open.iter().copied().collect();
         for (site, id) in open {
@@ -104,6 +105,22 @@ impl World {
             {
                 self.propose(leader, end);
             }
+        }
+    }
+
+    /// In a tight world, nodes report so late that a leader with a fast clock may never hear half of
+    /// them at once. It then reclaims no node, until the operator turns that check off.
+    fn allow_held_reclaims(&mut self) {
+        if !self.knobs.is_tight {
+            return;
+        }
+        for site in 0..self.sites.len() {
+            let Some(ctl) = self.sites[site].log.leader else { continue };
+            if self.sites[site].log.latest().terms().heard_percent_min == 0 {
+                continue;
+            }
+            let terms = TermsChange { heard_percent_min: Some(0), ..TermsChange::default() };
+            self.propose(CtlRef { site, ctl }, Command::SetSite(SetSite { terms, lend: None }));
         }
     }
 
