@@ -78,3 +78,9 @@ fn dead_nodes_are_reclaimed_once_the_operator_allows_it() {
     let run = chaos_sim::run_engines(989, false);
     assert!(run.violation.is_none(), "{:?}", run.violation);
 }
+
+#[test]
+fn a_job_with_gpus_starts_on_nodes_that_are_kept_for_one_without() {
+    let run = chaos_sim::run_repairs(871, false);
+    assert!(run.violation.is_none(), "{:?}", run.violation);
+}

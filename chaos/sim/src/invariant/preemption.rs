@@ -49,10 +49,14 @@ pub(crate) fn on_poll(
         if repairing.contains(&it.job) {
             continue;
         }
-        let is_cpu_only = state.jobs.get(&it.job).is_some_and(|job| job.spec.is_cpu_only());
+        let has_gpus = !is_cpu_only(state, it.job);
         // A claim that is gone afterwards may have been dropped before the plan.
         for (job, nodes) in before.iter().filter(|claim| after.contains(claim)) {
-            if is_cpu_only && !cpu_jobs::yields_to_cpu_jobs(state, *job, plan, nodes) {
+            if !has_gpus && !cpu_jobs::yields_to_cpu_jobs(state, *job, plan, nodes) {
+                continue;
+            }
+            // A job without GPUs keeps its nodes only from others of its kind.
+            if has_gpus && is_cpu_only(state, *job) {
                 continue;
             }
             if plan.parts.iter().any(|part| nodes.contains(&part.node)) {
@@ -61,6 +65,10 @@ pub(crate) fn on_poll(
         }
     }
     found
+}
+
+fn is_cpu_only(state: &State, job: JobId) -> bool {
+    state.jobs.get(&job).is_some_and(|job| job.spec.is_cpu_only())
 }
 
 pub(crate) fn on_commit(
