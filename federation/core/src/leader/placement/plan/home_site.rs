@@ -71,7 +71,7 @@ impl Planner<'_, '_> {
             excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at);
         let excluded = &quota.excluded_with(spec, &excluded);
         let with_held = self.with_held_nodes(request, excluded);
-        self.take_backfill(spec, key, excluded)
+        self.take_backfill(request, key, excluded)
             .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Active))
             .or_else(|| self.take_shared(spec, key, &with_held))
             .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Any))
@@ -125,18 +125,26 @@ impl Planner<'_, '_> {
 
     fn take_backfill(
         &mut self,
-        spec: &JobSpec,
+        request: Request<'_>,
         key: &AskKey,
         excluded: &[NodeId],
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        let spec = &*request.pending.spec;
         if spec.time_limit == Millis::ZERO {
             return None;
+        }
+        let mut excluded = excluded.to_vec();
+        if spec.is_cpu_only() {
+            // Jobs with GPUs fill these pools first, even with nodes that are cleared for a job without.
+            let earlier = self.inputs.claims.before(request.job);
+            let clearing = earlier.filter(|claim| claim.is_cpu_only && claim.is_clearing());
+            excluded.extend(clearing.flat_map(|claim| &claim.nodes).cloned());
         }
         let ends_at = self.inputs.at.0.saturating_add(spec.time_limit.plus(spec.grace).0);
         self.capacity.take_from_pools(
             spec,
             key,
-            excluded,
+            &excluded,
             |pool| matches!(pool, Pool::Backfill(needed_at) if ends_at <= needed_at.0),
         )
     }
