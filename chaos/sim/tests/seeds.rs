@@ -84,3 +84,17 @@ fn a_job_with_gpus_starts_on_nodes_that_are_kept_for_one_without() {
     let run = chaos_sim::run_repairs(871, false);
     assert!(run.violation.is_none(), "{:?}", run.violation);
 }
+
+/// A job with GPUs has a backfill claim on the same nodes, and the later job would end in time.
+#[test]
+fn a_short_job_does_not_take_nodes_that_are_cleared_for_a_job_without_gpus() {
+    let run = chaos_sim::run_pods(1004, false);
+    assert!(run.violation.is_none(), "{:?}", run.violation);
+}
+
+/// A host is rolled back, replaces its key, and repeats two batches before a node proves the rollback.
+#[test]
+fn a_host_fetches_the_first_answer_to_a_batch_that_it_has_repeated() {
+    let run = chaos_sim::run_billing(1157, false);
+    assert!(run.violation.is_none(), "{:?}", run.violation);
+}

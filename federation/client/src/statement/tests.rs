@@ -104,6 +104,25 @@ fn text_of_a_close_never_changes() {
 }
 
 #[test]
+fn statement_has_the_countersigned_answer_to_a_repeated_batch() {
+    let signers = Signers::new();
+    let mut repeated = signers.batch(1, 2, 1);
+    repeated.records[0].status = RecordStatus::Disputed;
+    let receipt = repeated.receipt.as_mut().unwrap();
+    receipt.disputes.insert(0, "its day is billed already".into());
+    let signed = SignedBatch::new(&signers.env.crypto, receipt, [&repeated.records[0].record]);
+    receipt.home_signature = signers.sign(0, &signed.unwrap().home_text());
+    for position in [0, 5] {
+        let mut batches = signers.batches();
+        batches.insert(position, repeated.clone());
+        let written = signers.write(batches, signers.close());
+        assert_eq!(written.foreign_batches, 0);
+        assert_eq!(written.text.matches(r#""kind":"record""#).count(), 5);
+        assert!(verify(&signers.env.crypto, &written.text).unwrap().is_closed);
+    }
+}
+
+#[test]
 fn closed_statement_needs_every_batch() {
     let signers = Signers::new();
     assert_eq!(signers.verify(&signers.lines()), Ok(true));

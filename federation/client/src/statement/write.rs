@@ -50,7 +50,8 @@ pub fn write(
     let mut batches: Vec<_> =
         entries.into_iter().filter_map(|it| check(crypto, &keys, it)).collect();
     let foreign_batches = count - batches.len();
-    batches.sort_by_cached_key(CheckedBatch::name);
+    // Of two answers to one batch, the one that has countersigned records counts.
+    batches.sort_by_cached_key(|batch| (batch.name(), batch.records.is_empty()));
     batches.dedup_by_key(|batch| batch.name());
     let mut close =
         closes.iter().map(SignedClose::new).find(|it| it.signers(crypto, &keys).is_some());

@@ -32,14 +32,20 @@ pub struct BatchFetch {
 pub struct BatchId {
     host: SiteId,
     number: u64,
+    /// A host that is rolled back and replaces its key may repeat an answered batch. The home then
+    /// disputes all records, and that answer must not hide the first one.
+    is_fully_disputed: bool,
 }
 
 impl BatchId {
     /// None unless the entry is a batch.
     #[must_use]
     pub fn of(entry: &UsageEntry) -> Option<Self> {
-        let number = entry.receipt.as_ref()?.number;
-        Some(Self { host: entry.records.first()?.record.attempt.host.clone(), number })
+        let receipt = entry.receipt.as_ref()?;
+        let host = entry.records.first()?.record.attempt.host.clone();
+        let mut positions = (0..).take(entry.records.len());
+        let is_fully_disputed = positions.all(|position| receipt.disputes.contains_key(&position));
+        Some(Self { host, number: receipt.number, is_fully_disputed })
     }
 }
 
