@@ -23,6 +23,8 @@ const INSPECT_EVERY: Millis = Millis(500);
 const GIVE_UP_AFTER: Millis = Millis(20_000);
 /// Everything must have ended this long after faults stopped.
 const BOUND: Millis = Millis(600_000);
+/// The bound is longer if this many jobs, one after the other, could exceed it.
+const JOBS_IN_A_ROW: u64 = 10;
 
 impl World {
     pub(crate) fn heal(&mut self) {
@@ -63,7 +65,8 @@ impl World {
             return;
         }
         let healing_for = self.now.since(self.knobs.heal_at);
-        let bound = self.script.as_ref().map_or(BOUND, |script| script.scenario.heals.0);
+        let bound = BOUND.max(self.knobs.job_max.times(JOBS_IN_A_ROW));
+        let bound = self.script.as_ref().map_or(bound, |script| script.scenario.heals.0);
         if healing_for > bound {
             let detail = [left, unfit(self), self.why_queued()].concat().join("; ");
             self.violate("L1: everything heals", detail);
