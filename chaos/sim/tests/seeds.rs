@@ -98,3 +98,10 @@ fn a_host_fetches_the_first_answer_to_a_batch_that_it_has_repeated() {
     let run = chaos_sim::run_billing(1157, false);
     assert!(run.violation.is_none(), "{:?}", run.violation);
 }
+
+/// Another host offers more nodes first, but too few of them have the job's CUDA version.
+#[test]
+fn a_job_grows_where_it_runs_after_another_host_has_granted_nothing() {
+    let run = chaos_sim::run_sites(1505, false);
+    assert!(run.violation.is_none(), "{:?}", run.violation);
+}

@@ -2,6 +2,7 @@
 //!
 //! # Invariants
 //! * A job asks one host for nodes only while a restart on them is allowed and pays.
+//! * An offer is an estimate, so hosts that do not grant in time are asked in turn.
 //! * It is stopped only after they are granted, and claims them before its host reports the stop.
 //! * It does not grow while a job of this site with at least its priority waits for the same GPUs.
 
@@ -58,6 +59,8 @@ struct WantedNodes {
     granted: AvailableSize,
     /// Since when the job asks this peer.
     since: Instant,
+    /// The hosts that have not granted in time, the most recent last.
+    overdue: Vec<SiteId>,
 }
 
 /// A job that would gain from more nodes at a host.
@@ -120,7 +123,8 @@ impl LoanGrowthPlanner {
                 break;
             }
             let last = before.get(&job.id);
-            let search = GrowthSearch { state, inputs, plan, quota: &quota };
+            let overdue = last.map(|last| last.overdue_hosts(job, now)).unwrap_or_default();
+            let search = GrowthSearch { state, inputs, plan, quota: &quota, overdue: &overdue };
             let Some(loan) = search.best(job, last) else { continue };
             let taken = taken.entry(loan.peer).or_default();
             let added = loan
@@ -145,6 +149,7 @@ impl LoanGrowthPlanner {
                 size: loan.offered,
                 granted,
                 since: last.map_or(now, |last| last.since),
+                overdue,
             };
             self.wanted.insert(job.id, wanted);
         }
@@ -170,6 +175,8 @@ struct GrowthSearch<'a, 'round> {
     inputs: &'round FairShareInputs,
     plan: &'round PlanResult<'round>,
     quota: &'round PlannedUse,
+    /// See [`WantedNodes::overdue`].
+    overdue: &'round [SiteId],
 }
 
 impl<'a> GrowthSearch<'a, '_> {
@@ -193,8 +200,7 @@ impl<'a> GrowthSearch<'a, '_> {
             return None;
         }
         let in_place = self.at_own_host(job, &spec);
-        let offered = in_place.as_ref().map_or(spec.nodes, |loan| loan.offered);
-        let best = self.at_other_host(job, &spec, offered, last).or(in_place)?;
+        let best = self.at_other_host(job, &spec, in_place.as_ref(), last).or(in_place)?;
         inputs.start_check(state).allows_stop(job).then_some(best)
     }
 

@@ -10,9 +10,10 @@ use federation_state::rules::files::inputs::start_files;
 use federation_state::rules::residency::time_to_bring;
 use federation_state::rules::yielding::run_time;
 use federation_state::state::{Job, JobPhase};
+use specs::id::SiteId;
 use specs::job::JobSpec;
 use specs::job::elastic::ElasticSize;
-use specs::unit::Millis;
+use specs::unit::{Instant, Millis};
 use specs::version::ClusterVersion;
 
 use super::{GrowingLoan, GrowthSearch, WantedNodes};
@@ -25,17 +26,33 @@ const IN_PLACE_AWAITED: Millis = Millis(8_000);
 /// The time in which a job that may grow does so at its home, if there is room.
 const HOME_AWAITED: Millis = Millis(5_000);
 
+impl WantedNodes {
+    /// The hosts that have not granted in time, including the one that the job asks now.
+    pub(super) fn overdue_hosts(&self, job: &Job, now: Instant) -> Vec<SiteId> {
+        let is_in_place = job.attempts.last().is_some_and(|attempt| attempt.host == self.peer);
+        let awaited = if is_in_place { IN_PLACE_AWAITED } else { GRANT_AWAITED };
+        let mut hosts = self.overdue.clone();
+        if now.since(self.since) >= awaited {
+            hosts.retain(|host| *host != self.peer);
+            hosts.push(self.peer.clone());
+        }
+        hosts
+    }
+}
+
 impl<'a> GrowthSearch<'a, '_> {
-    /// The best host that offers more nodes than the job can have where it runs, which has `offered`
-    /// a size. `last` is what the job asked before.
+    /// The best host that offers more nodes than the job can have where it runs. `last` is what the
+    /// job asked before.
     pub(super) fn at_other_host(
         &self,
         job: &'a Job,
         spec: &Arc<JobSpec>,
-        offered: u32,
+        in_place: Option<&GrowingLoan<'_>>,
         last: Option<&WantedNodes>,
     ) -> Option<GrowingLoan<'a>> {
-        let reachable = self.size_in_place(job, offered, last);
+        // An offer may count the spare GPUs of the job's own nodes, so it is believed only for a while.
+        let believed = in_place.filter(|loan| !self.overdue.contains(loan.peer));
+        let reachable = believed.map_or(spec.nodes, |loan| loan.offered);
         let head_start =
             if matches!(job.phase, JobPhase::Leased(_)) { HOME_AWAITED } else { Millis::ZERO };
         if self.state.version < ClusterVersion::V35
@@ -52,25 +69,19 @@ impl<'a> GrowthSearch<'a, '_> {
                 && host.could_hold
                 && !host.has_refused
                 && host.offered_size > reachable
+                && in_place.is_none_or(|loan| self.turn(&host.site) <= self.turn(loan.peer))
         });
         let mut hosts: Vec<&SiteCandidate> = larger.collect();
         // The job stays with the host that it has asked, until that one is overdue.
-        if let Some(last) = last {
-            let is_overdue = self.inputs.now.since(last.since) >= GRANT_AWAITED;
-            hosts.sort_by_key(|host| (host.site == last.peer) == is_overdue);
-        }
+        let asked = last.map(|last| &last.peer);
+        hosts.sort_by_key(|host| (self.turn(&host.site), Some(&host.site) != asked));
         hosts.retain(|host| run_time(job, self.inputs.at) >= patience(&scores, job, host));
         hosts.into_iter().find_map(|host| self.move_to(job, spec, host, reachable))
     }
 
-    /// The size that the job can be expected to reach where it runs. An offer may count the spare GPUs
-    /// of the job's own nodes, so it is believed only for a while.
-    fn size_in_place(&self, job: &Job, offered: u32, last: Option<&WantedNodes>) -> u32 {
-        let has_failed = last.is_some_and(|last| {
-            job.attempts.last().is_some_and(|attempt| attempt.host != last.peer)
-                || self.inputs.now.since(last.since) >= IN_PLACE_AWAITED
-        });
-        if has_failed { job.spec.nodes() } else { offered }
+    /// The order in which hosts are asked. Those that were never overdue come first.
+    fn turn(&self, host: &SiteId) -> Option<usize> {
+        self.overdue.iter().position(|overdue| overdue == host)
     }
 
     fn move_to(
