@@ -2,9 +2,9 @@
 //!
 //! # Invariants
 //! * A job asks one host for nodes only while a restart on them is allowed and pays.
-//! * An offer is an estimate, so hosts that do not grant in time are asked in turn.
 //! * It is stopped only after they are granted, and claims them before its host reports the stop.
 //! * It does not grow while a job of this site with at least its priority waits for the same GPUs.
+//! * An offer is an estimate, so hosts that do not grant in time are asked in turn.
 
 mod moves;
 

@@ -27,7 +27,7 @@ const IN_PLACE_AWAITED: Millis = Millis(8_000);
 const HOME_AWAITED: Millis = Millis(5_000);
 
 impl WantedNodes {
-    /// The hosts that have not granted in time, including the one that the job asks now.
+    /// The new value of `overdue`. The asked host moves to its end if it has not granted in time.
     pub(super) fn overdue_hosts(&self, job: &Job, now: Instant) -> Vec<SiteId> {
         let is_in_place = job.attempts.last().is_some_and(|attempt| attempt.host == self.peer);
         let awaited = if is_in_place { IN_PLACE_AWAITED } else { GRANT_AWAITED };
