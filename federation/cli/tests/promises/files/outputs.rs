@@ -191,10 +191,11 @@ fn a_kept_checkpoint_can_be_copied_restarted_and_rerun() {
     let site = world.site(SitePlan::small("berlin"));
     let _store = start_store(&site, "s1", "1Gi");
     let steps = world.path("step");
+    // `touch` creates the file and then sets its time, which a busy node may see as two announcements.
     let script = format!(
         r#"echo "attempt $SPILLWAY_EPOCH starts from $(cat ckpt)."
            while :; do
-               [ -e {0} ] && mv {0} ckpt && touch "$SPILLWAY_CHECKPOINT_FILE"; sleep 0.1
+               [ -e {0} ] && mv {0} ckpt && : >"$SPILLWAY_CHECKPOINT_FILE"; sleep 0.1
            done"#,
         steps.display()
     );
