@@ -26,6 +26,8 @@ PROGRAMS = ["federation", "gpu-agent"]
 CLIENT = REPOSITORY / "federation/python"
 # Other variables with this prefix could direct a test to the developer's own site.
 KEPT_VARIABLES = {"SPILLWAY_DURATIONS", "SPILLWAY_ELECTION_TIMEOUT", "SPILLWAY_LOG", "SPILLWAY_SKIPS"}
+# Paths that single tests of a suite need. Those tests may start a program in another directory.
+OPTIONAL_VARIABLES = [Variable("RELEASED", "gpu-agent")]
 
 
 def main(arguments: list[str]) -> int:
@@ -77,8 +79,8 @@ def prepare_environment(suite: Suite, programs: Path) -> None:
             del os.environ[name]
     # With a directory in PATH that the user cannot search, a missing program exits with 126 instead of 127.
     os.environ["PATH"] = ":".join(path for path in os.get_exec_path() if os.access(path, os.X_OK))
-    for need in suite.needs:
-        if isinstance(need, Variable):
+    for need in [*suite.needs, *OPTIONAL_VARIABLES]:
+        if isinstance(need, Variable) and os.environ.get(need.name):
             path = Path(os.environ[need.name]).resolve()
             os.environ[need.name] = str(path)
             if need.content.startswith("bin/"):
