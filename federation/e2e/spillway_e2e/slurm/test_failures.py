@@ -76,7 +76,9 @@ class Failures(EngineTest):
         site = self.found("--node-lease=60s", controllers=3)
         engine = self.add_engine(site, "--max-nodes=8")
         ada = User(site, "ada")
-        jobs = ada.start(EXCLUSIVE_WORK.format(work="sleep 8"), "--workdir=.", "--array=50").split()
+        # Slurm may kill `sleep` before the shell, which must not record a finish while it waits for its own signal.
+        work = "sleep 8 || kill -STOP $$"
+        jobs = ada.start(EXCLUSIVE_WORK.format(work=work), "--workdir=.", "--array=50").split()
         seed = int(os.environ.get("SEED") or random.randrange(1_000_000))
         rng = random.Random(seed)
         finished = ada.home / "finished"
